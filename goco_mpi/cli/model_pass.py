@@ -129,8 +129,9 @@ class ModelPass:
     def run(self, ranks: Ranks, work: Work) -> None:
         """Do some work for all rows. Collective."""
         content = self._samples.content
-        while (wrong_cut := self._attempt(ranks, work)) and content:
-            content.recover(wrong_cut)
+        with contextlib.closing(self._progress):
+            while (wrong_cut := self._attempt(ranks, work)) and content:
+                content.recover(wrong_cut)
 
     def _attempt(self, ranks: Ranks, work: Work) -> WrongCutError | None:
         """Do the work from the first row on, up to the end or to a wrong cut. Collective."""

@@ -99,11 +99,11 @@ class DataConfig(Table, frozen=True):
     ignore: tuple[str, ...] = ()
     """Tables: columns that are no features."""
     numbers: tuple[str, ...] = ()
-    """Tables: columns to read as numbers."""
+    """Tables: columns to read as numbers. Their cells may share a sign, as in ``13.56%`` or ``$1,200``."""
     categories: tuple[str, ...] = ()
     """Tables: columns to read as categories, such as postal codes. In a target of words, NA is then a class."""
     dates: tuple[str, ...] = ()
-    """Tables: columns to read as dates."""
+    """Tables: columns to read as dates. Their times may differ in form, be missing, or name a zone."""
     date_format: str | None = None
     """Tables: the form of dates as for ``strptime``, such as ``%d/%m/%Y``. Default: found from all rows."""
     weights: str | None = None
@@ -139,8 +139,8 @@ class DataConfig(Table, frozen=True):
     first_year: Annotated[int, unit("year"), msgspec.Meta(ge=1901, le=2000)] | None = None
     """Tables: the first of the hundred years that years of two digits stand for. Default: 1969, with a notice."""
     table_rules: Annotated[int, unit("version"), msgspec.Meta(ge=ONLY_NUMBERS, le=TABLE_RULES)] = TABLE_RULES
-    """Tables: the version of the rules that read the columns. 0 and 1 are those of goco 0.1.0, 2 of 0.2.0, and 5 of
-    0.3.0 and 0.4.0. A stored run keeps its rules without this key."""
+    """Tables: the version of the rules that read the columns. 0 and 1 are those of goco 0.1.0, 2 of 0.2.0, 5 of
+    0.3.0 and 0.4.0, and 6 of 0.5.0. A stored run keeps its rules without this key."""
     groups: str | None = None
     """Tables: a column such as the customer. All rows of one value are test rows, or in one fold of a path. It is no
     feature."""
@@ -156,6 +156,8 @@ class DataConfig(Table, frozen=True):
     pairs: tuple[tuple[str, str], ...] = ()
     """Tables: pairs of columns whose combinations are further categories, such as ``[["cut", "color"]]``. A number
     takes part with its ``bins``, or else with 8 that only serve its pairs. With up to 8 values it loses its slope."""
+    loose_forms: bool = False
+    """Tables: find the forms of ``numbers`` and ``dates`` in all columns, and not only in those that these keys name."""
 
     @property
     def switches(self) -> TableSwitches:

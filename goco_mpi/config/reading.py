@@ -81,8 +81,10 @@ def read_config(path: str | Path, overrides: Sequence[str] = (), quiet: bool = F
     dropped = change_keys(raw, dict(map(parse_override, overrides)), "--set ") if overrides else []
     resolve_paths(raw, path.parent)
     config = with_checksum(parse_config(raw))
-    if dropped and not quiet:
-        print(f"goco: not used with --set: {', '.join(dropped)}.", file=sys.stderr, flush=True)
+    if "model.search" in dropped and not quiet:
+        print("goco: --set gives a fixed penalty, so the run does not search for one.", file=sys.stderr, flush=True)
+    if (others := [key for key in dropped if key != "model.search"]) and not quiet:
+        print(f"goco: not used with --set: {', '.join(others)}.", file=sys.stderr, flush=True)
     return config
 
 

@@ -15,8 +15,9 @@ from dataclasses import dataclass
 FIRST_EDITION, EDITION = 1, 4
 """Values of ``edition``. The last is the one that ``goco init`` writes."""
 ONLY_NUMBERS, BY_FIRST_ROWS, BY_ALL_ROWS, WITH_AMOUNTS, IN_WHOLE_GROUPS, IN_PARTS, WITH_FILLED_BINS = range(7)
+WITH_CHECKED_QUOTES = 7
 """Values of ``data.table_rules``. Add one whenever a table may give other rows."""
-TABLE_RULES = WITH_FILLED_BINS
+TABLE_RULES = WITH_CHECKED_QUOTES
 
 
 @dataclass(frozen=True)
@@ -124,6 +125,8 @@ class TableSwitches(_Switches):
     """The number of given edges has a limit."""
     enlarges_blocks = _Since(WITH_FILLED_BINS)
     """Large text is read in larger blocks. The last bits of the means depend on that."""
+    refuses_quoted_rows = _Since(WITH_CHECKED_QUOTES)
+    """A quoted cell of a CSV file must not hold rows of the table."""
 
 
 def with_marks_by_value(rules: int) -> int:

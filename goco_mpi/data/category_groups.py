@@ -39,6 +39,7 @@ def with_groups(
     has_errors: bool,
     is_positive: bool,
     chooses_penalty: bool = False,
+    scores_weak_fit: bool = False,
 ) -> Preparation:
     """Return the preparation with its categories, and their sizes and groups if its model needs them. Collective.
 
@@ -56,17 +57,23 @@ def with_groups(
         Coefficients that must not be negative cannot be moved, and get no groups.
     chooses_penalty : bool
         A chosen penalty is hardly ever so weak that a search for nested columns pays.
+    scores_weak_fit : bool
+        Whether ``model.refit`` fits the rows without the test with a weak penalty. Any value may lack an outcome there.
     """
     links = [] if is_positive else list(_of_pairs(encoding))
-    if prepared.category_counts is not None and not (is_positive or chooses_penalty):
+    looks_for_nested, nested = not (is_positive or chooses_penalty), list[Link]()
+    if prepared.category_counts is not None and looks_for_nested:
         lacks = lacking(prepared.category_counts, prepared.labels is None)
         if lacks.any():
             links += over_parts(lambda parts, ranks: list(_of_nested_columns(encoding, lacks, parts, ranks)))
+    if scores_weak_fit and looks_for_nested:
+        every = np.ones(encoding.n_features, np.bool_)
+        nested = over_parts(lambda parts, ranks: list(_of_nested_columns(encoding, every, _trained(parts), ranks)))
     if encoding.categorical:
         are_rows = np.array(True) if unit_weight is None else None
         prepared = replace(prepared, category_starts=np.array(encoding.starts), sizes_are_rows=are_rows)
-    bins = [(own.start, own.stop) for _, own in encoding.binned() if encoding.plan.switches.avoids_empty_bins]
-    if not (links or bins or (has_errors and encoding.categorical)):
+    fills_bins = encoding.plan.switches.avoids_empty_bins and bool(encoding.bins)
+    if not (links or nested or fills_bins or (has_errors and encoding.categorical)):
         return prepared
 
     def sizes_of(part: tuple[WeightedRows, Rows]) -> Array:
@@ -83,7 +90,24 @@ def with_groups(
 
     sizes = over_parts(all_sizes)
     groups = _members(links, sizes) if links else None
-    return replace(prepared, category_groups=groups, category_bins=np.array(bins) if bins else None).with_sizes(sizes)
+    if nested:
+        prepared = replace(prepared, nested_groups=_members(nested, sizes))
+    bins = _coordinates(encoding) if fills_bins else None
+    return replace(prepared, category_groups=groups, category_bins=bins).with_sizes(sizes)
+
+
+def _coordinates(encoding: Encoding) -> NDArray[np.int32]:
+    """Return `Preparation.category_bins`. The features of a hashed pair have no bins."""
+    n_bins = {bins.name: len(bins.upper_edges) for bins in encoding.bins}
+    pairs = {pair.name: pair for pair in encoding.pairs if not pair.n_hashes}
+    found = np.full((2, encoding.n_features), -1, np.int32)
+    for place, column in enumerate(encoding.categorical):
+        axes: Any = [(column.name, np.arange(column.width))] if column.name in n_bins else []
+        if pair := pairs.get(column.name):
+            axes = zip(pair.names, pair.parts(), strict=True)
+        for axis, (name, positions) in zip(found, axes, strict=False):
+            axis[_features(encoding, place)] = np.where(positions < n_bins.get(name, 0), positions, -1 - positions)
+    return found
 
 
 def _of_pairs(encoding: Encoding) -> Iterator[Link]:
@@ -122,6 +146,16 @@ def _of_nested_columns(encoding: Encoding, lacks: NDArray[np.bool_], parts: Part
     for (inner, outer), found in ranks.merged(labels, merged).items():
         if np.ptp(found[widths[inner] :]):
             yield inner, np.append(_features(encoding, inner), _features(encoding, outer)), found
+
+
+def _trained(parts: Parts) -> Parts:
+    """Return the parts without the test rows of ``model.refit``."""
+    return {piece: (rows, without_test(rows, own)) for piece, (rows, own) in parts.items()}
+
+
+def without_test(rows: WeightedRows, own: Rows) -> Rows:
+    """Return those of some rows that are no test rows of ``model.refit``."""
+    return own if rows.is_test is None else np.r_[own][~rows.is_test[own]]
 
 
 def _joined(labels: NDArray[np.int32], first: NDArray[Any], second: NDArray[Any]) -> NDArray[np.int32]:

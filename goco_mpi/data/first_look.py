@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import re
 from collections.abc import Sequence
@@ -18,7 +19,7 @@ from goco_mpi.data.readers import open_source
 from goco_mpi.data.readers.formats import TABLES, find_files, open_table
 from goco_mpi.data.source import Source
 from goco_mpi.errors import InputError
-from goco_mpi.linear.objectives import LeastSquares, Logistic, Softmax, has_log_link, is_regression
+from goco_mpi.linear.objectives import LeastSquares, Logistic, Softmax, build, has_log_link, is_regression
 from goco_mpi.linear.objectives.tweedie import Poisson, Tweedie
 
 if TYPE_CHECKING:
@@ -75,6 +76,8 @@ class FirstLook:
         Whether ``model`` follows from the targets of all rows.
     effects : list of float
         For each categorical column, the largest part of the target's variance that its rare values may explain.
+    left_out_columns : list of str
+        The notices about the columns that were added to ``data.ignore``.
     """
 
     config: DataConfig
@@ -88,11 +91,20 @@ class FirstLook:
     doubts: list[str]
     has_all_targets: bool = True
     effects: Sequence[float] = ()
+    left_out_columns: Sequence[str] = ()
 
     @property
     def n_all_rows(self) -> float:
         """An estimate of the rows of all files."""
         return self.n_samples / (1.0 - self.left_out)
+
+    @property
+    def needs_loose_forms(self) -> bool:
+        """Whether that key reads a column, or may do so in other rows."""
+        if self.encoding is None or self.has_test or not self.config.loose_forms:  # a store has been read already
+            return False
+        has_forms = any(column.kind == "date" or column.sign for column in self.encoding.columns)
+        return bool(has_forms or self.encoding.other_signs or self.config.time)
 
     def in_all_rows(self, n_values: int) -> float:
         """Return an estimate of the categories in all files, which are taken to grow with the root of the rows."""
@@ -191,6 +203,7 @@ def look_at(config: DataConfig, model: str | None = None) -> FirstLook:
             may_be = may_be and bool((values == np.round(values)).all())
             labels = tuple(spellings.get(value, f"{value:.0f}") for value in values.tolist()) if may_be else ()
             are_classes = may_be and _are_classes(values, samples.n_samples, config.target if encoding else None)
+            doubts += _misfits(model, values)
             if model is None and files:
                 model, doubt = _model_of_numbers(values, len(labels), are_classes, config, encoding)
                 doubts += [doubt] * bool(doubt)
@@ -202,7 +215,8 @@ def look_at(config: DataConfig, model: str | None = None) -> FirstLook:
         doubts += _coded_numbers(encoding, config) if encoding else []
         sizes, has_test = (samples.n_samples, samples.n_features, left_out), samples.split is not None
         has_all = not left_out and (samples.labels is not None or samples.n_samples <= N_RANGES * SAMPLED_ROWS)
-        return FirstLook(config, model, labels, *sizes, has_test, encoding, doubts, has_all, _effects(samples))
+        further = has_all, _effects(samples), list(samples.unused_columns.values())
+        return FirstLook(config, model, labels, *sizes, has_test, encoding, doubts, *further)
 
 
 def _effects(samples: Source) -> list[float]:
@@ -220,6 +234,28 @@ def _different_targets(samples: Source) -> NDArray[Any]:
     n = samples.n_samples
     starts = [*range(0, n, max(SAMPLED_ROWS, n // N_RANGES)), max(0, n - SAMPLED_ROWS)]
     return np.unique(np.concatenate([samples.targets(start, min(start + SAMPLED_ROWS, n)) for start in starts]))
+
+
+def _misfits(model: str | None, values: NDArray[Any]) -> list[str]:
+    """Return a doubt if the run would refuse some targets of a given model. They may be marks for gaps.
+
+    Raises
+    ------
+    InputError
+        If they are fractions in the place of classes.
+    """
+    if model is None:
+        return []
+    if is_regression(model):
+        error = build(model, 1, 0.0, None).target_error(values)
+        return [f"the run will be refused: the targets of --model {model} {error}"] if error else []
+    if len(fractions := values[values != np.round(values)]) > 2:
+        raise InputError(
+            f"--model {model} needs classes as targets. Got fractions such as {fractions[0]:g}. Use --model "
+            f"{LeastSquares.name}. For proportions, write a row for each outcome, with its count in data.weights."
+        )
+    is_wrong = len(fractions) > 0 or (model == Logistic.name and len(values) > 2)
+    return [f"the run will be refused: the {len(values)} targets are no classes of --model {model}."] * is_wrong
 
 
 def _are_classes(values: NDArray[Any], n_rows: int, name: str | None) -> bool:
@@ -265,4 +301,5 @@ def _coded_numbers(encoding: Encoding, config: DataConfig) -> list[str]:
         column.name for column in encoding.columns if column.kind == "number" and column.name not in config.numbers
     ]
     names = [name for name in names if IDENTIFIER.fullmatch(name) or CODE.fullmatch(name)]
-    return [f"{listed(names)} is used as a number. If it is a code, name it in data.categories."] * bool(names)
+    line = f"categories = {json.dumps([*config.categories, *names], ensure_ascii=False)}"
+    return [f"{listed(names)} is used as a number. If it is a code, write in [data]: {line}"] * bool(names)

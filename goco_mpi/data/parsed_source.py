@@ -130,7 +130,8 @@ class ParsedSource(BlockSource, Generic[P]):
         """
         while True:
             summary = new_summary()
-            parts = self._group.gather_or_raise(functools.partial(self._survey_part, self._part(), summary))
+            with contextlib.closing(Progress(f"reading {self.name!r}", self._group.rank)) as progress:
+                parts = self._group.gather_or_raise(functools.partial(self._survey_part, self._part(progress), summary))
             sizes = sorted(size for part, _ in parts for size in part)
             self._lines = {block: n_rows + n_skipped for block, n_rows, n_skipped in sizes}
             failure = min((failure for _, failure in parts if failure), default=None)
@@ -149,11 +150,10 @@ class ParsedSource(BlockSource, Generic[P]):
         self._progress = Progress(f"encoding {self.name!r}", self._group.rank)
         return summary
 
-    def _part(self) -> Iterable[tuple[Block, P | Exception]]:
+    def _part(self, progress: Progress) -> Iterable[tuple[Block, P | Exception]]:
         """Return this rank's blocks in order: its dealt part, and of large files more if it is fast. Collective."""
         group, content = self._group, self.content
         self._kept, self._targets = {}, {}
-        progress = Progress(f"reading {self.name!r}", group.rank)
         n_tasks, readers = self._tasks_per_rank() * group.size, group.readers_of_parts()
         if n_tasks < MIN_TASKS * group.size:
             first, n_own = sum(rank < group.rank for rank in readers), readers.count(group.rank)
@@ -207,19 +207,19 @@ class ParsedSource(BlockSource, Generic[P]):
     ) -> Iterator[tuple[Block, P | Exception]]:
         """Yield blocks with their rows, up to the first one with an error."""
 
-        def attempt(block: Block, fetch: Callable[[], Any]) -> tuple[Block, P | Exception]:
+        def attempt(block: Block, fetch: Callable[[], Any], done: float) -> tuple[Block, P | Exception, float]:
             try:
-                return block, self.parse(block, fetch())
+                return block, self.parse(block, fetch()), done
             except (CellError, WrongCutError, InputError) as error:  # it may follow from a wrong cut on another rank
-                return block, error
+                return block, error, done
 
-        def tasks(blocks: Iterable[tuple[Block, float]]) -> Iterator[Callable[[], tuple[Block, P | Exception]]]:
+        def tasks(blocks: Iterable[tuple[Block, float]]) -> Iterator[Callable[[], tuple[Block, P | Exception, float]]]:
             for block, done in blocks:
-                progress.show(f"{100 * done:.0f} %")
-                yield functools.partial(attempt, block, self.content.fetch(block))
+                yield functools.partial(attempt, block, self.content.fetch(block), done)
 
-        n_ahead = RESULTS_AHEAD if self._streaming else sys.maxsize  # all rows are kept anyway
-        for block, parsed in in_lanes(map(tasks, lanes), n_ahead):
+        n_ahead, reached = RESULTS_AHEAD if self._streaming else sys.maxsize, 0.0  # all rows are kept anyway
+        for block, parsed, done in in_lanes(map(tasks, lanes), n_ahead):
+            progress.show(f"{100 * (reached := max(reached, done)):.0f} %")
             yield block, parsed
             if isinstance(parsed, Exception):
                 return
@@ -418,6 +418,7 @@ class ParsedSource(BlockSource, Generic[P]):
         """See `Source`."""
         super().forget()
         self._kept, self._targets, self._received, self._parsers = {}, {}, {}, None
+        self._progress.close()
         self.content.close()
 
     def close(self) -> None:

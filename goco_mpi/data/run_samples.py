@@ -18,11 +18,11 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.config.schema import replace as replace_keys
 from goco_mpi.core.methods import method_class
 from goco_mpi.data import labels, standardize
-from goco_mpi.data.category_groups import with_groups
+from goco_mpi.data.category_groups import with_groups, without_test
 from goco_mpi.data.labels import Labels
 from goco_mpi.data.lacking_outcomes import examined
 from goco_mpi.data.number_scales import number_scales
-from goco_mpi.data.row_numbers import Rows
+from goco_mpi.data.row_numbers import Rows, count
 from goco_mpi.data.row_size import is_kept_compact
 from goco_mpi.data.samples import Samples
 from goco_mpi.data.source import Source, Values
@@ -44,6 +44,7 @@ if TYPE_CHECKING:
 
 
 MAX_PARAMS = 2**31
+FEW_ROWS = 100_000
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)
@@ -92,7 +93,9 @@ class RunSamples(Samples):
         if labels is not None and source.words is not None:
             labels = source.words[labels.astype(np.intp)]
         prepared = replace(super().prepare(source, train, test, owned, group), labels=labels)
-        prepared = self._with_lacking_outcomes(prepared, train, owned, group)
+        strength = self.total_weight * (float(self.objective.strengths[0]) + self.config.model.l1)
+        if is_weak := is_unbounded(self.objective, strength, is_table=prepared.encoding is not None):
+            prepared = self._with_lacking_outcomes(prepared, train, owned, group)
         if (encoding := _encoding_of(source)) is not None:
             prepared = with_groups(
                 prepared,
@@ -102,38 +105,60 @@ class RunSamples(Samples):
                 has_errors=bool(self.config.model.standard_errors),
                 is_positive=self.config.model.positive,
                 chooses_penalty=bool(self.config.chosen_penalty),
+                scores_weak_fit=is_weak and self.config.refits,
             )
         prepared = replace(prepared, first_intercept=self._first_intercept(train, owned, group))
         if self.config.scales_penalty:
-            self._scale_penalty(source, train, owned, group)
-        if not self.config.data.standardize or (source.sparse and prepared.encoding is None):  # its scales are others
+            prepared = replace(prepared, scored_scales=self._scale_penalty(source, train, owned, group))
+        is_scaled = self.config.data.standardize
+        if not is_scaled or (source.sparse and encoding is None):  # such rows are scaled by their root mean squares
             parts = [(train, rows) for rows in owned.values()]
-            prepared = replace(
-                prepared, deviations=standardize.sampled_deviations(parts, source.n_features, group.gather)
-            )
-        if not self.config.data.standardize:
+            found = standardize.sampled_deviations(parts, source.n_features, group.gather)
+            prepared = replace(prepared, deviations=found)
+        if not is_scaled:
             return prepared
-        of_all = self.split.n_train, group
-        scaling = source.scaling or standardize.measure(train.features, owned, source.n_features, *of_all)
-        if source.sparse and not source.keeps_first_scaling:
-            is_table, intercept = prepared.encoding is not None, self.intercept
-            scaling = standardize.by_deviation(
-                scaling, train.features, owned, *of_all, is_table=is_table, intercept=intercept
-            )
+        scaling = self._scaling(source, train, owned, self.split.n_train, group)
+        if self._deviating_test_rows(train) is not None:
+            trained = {shard: without_test(train, rows) for shard, rows in owned.items()}
+            n_trained = sum(group.gather(sum(map(count, trained.values()))))
+            of_scored = self._scaling(source, train, trained, n_trained, group).scale
+            prepared = replace(prepared, scored_scales=of_scored / scaling.scale)
         for features in (train.features, test.features):
             standardize.apply(scaling, features)
         return replace(prepared, shift=scaling.shift, scale=scaling.scale)
 
-    def _scale_penalty(self, source: Source, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks) -> None:
-        """Give the numbers the penalty that they would have if they were standardized. Collective."""
+    def _deviating_test_rows(self, train: WeightedRows) -> NDArray[np.bool_] | None:
+        """Return the test rows of ``model.refit``, unless they are drawn from so many that they change no scale."""
+        return train.is_test if self.config.data.held_out_by or self.split.n_train < FEW_ROWS else None
+
+    def _scaling(
+        self, source: Source, train: WeightedRows, owned: Mapping[int, Rows], n_rows: int, group: Ranks
+    ) -> standardize.Scaling:
+        """Return the scaling of ``data.standardize`` for some rows. Collective."""
+        scaling = source.scaling or standardize.measure(train.features, owned, source.n_features, n_rows, group)
+        if not source.sparse or source.keeps_first_scaling:
+            return scaling
+        options = {"is_table": source.stored_encoding is not None, "intercept": self.intercept}
+        return standardize.by_deviation(scaling, train.features, owned, n_rows, group, **options)
+
+    def _scale_penalty(
+        self, source: Source, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks
+    ) -> Array | None:
+        """Give the numbers the penalty of standardized ones; return `Preparation.scored_scales`. Collective."""
         objective, encoding, settings = self.objective, _encoding_of(source), self.objective.settings
         n_numbers = len(encoding.numeric) if encoding else 0 if source.sparse else source.n_features
         assert settings is not None
-        if n_numbers and (settings.l2 or settings.l1 or self.config.chosen_penalty):
-            scales = np.ones(source.n_features)
-            scales[:n_numbers] = number_scales(train, owned, n_numbers, group)
-            objective.settings = replace(settings, scales=scales)
-            objective.penalty = objective.settings.objective(source.n_features, self.intercept).penalty
+        if not (n_numbers and (settings.l2 or settings.l1 or self.config.chosen_penalty)):
+            return None
+        scales = np.ones(source.n_features)
+        scales[:n_numbers] = number_scales(train, owned, n_numbers, group)
+        objective.settings = replace(settings, scales=scales)
+        objective.penalty = objective.settings.objective(source.n_features, self.intercept).penalty
+        if (is_test := self._deviating_test_rows(train)) is None:
+            return None
+        weights = train.weights * ~is_test
+        share = standardize.ordered_sum({k: weights[rows].sum(keepdims=True) for k, rows in owned.items()}, 1, group)
+        return number_scales(replace(train, weights=weights / share), owned, n_numbers, group) / scales[:n_numbers]
 
     def _first_intercept(self, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks) -> Array | None:
         """Return the best one for the offsets alone, unless the method finds it itself. Collective."""
@@ -153,11 +178,8 @@ class RunSamples(Samples):
     def _with_lacking_outcomes(
         self, prepared: Preparation, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks
     ) -> Preparation:
-        """Return the preparation for values without events, if the penalty is too weak for them. Collective."""
+        """Return the preparation for values without events. Collective."""
         model, objective = self.config.model, self.objective
-        strength = self.total_weight * (float(objective.strengths[0]) + model.l1)
-        if not is_unbounded(objective, strength, is_table=prepared.encoding is not None):
-            return prepared
         n_features = objective.n_features - self.intercept
         counts = value_counts(objective, replace(train, weights=_is_owned(train.n_rows, owned)), n_features)
         total = standardize.ordered_sum({group.rank: counts.reshape(-1)}, counts.size, group)

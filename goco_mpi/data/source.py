@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from types import TracebackType
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 
 import numpy as np
@@ -64,8 +64,9 @@ class Source(ABC):
         For a table, `goco_mpi.linear.preparation.Preparation.encoding`.
     categories : tuple of tuple of str
         For a table, the words of each categorical column.
-    unused_columns : tuple of str
-        For a table, the columns that were left out as identifiers of rows, or as they hold no single values.
+    unused_columns : mapping of str to str
+        For a table, the columns that were left out as identifiers of rows, or as they hold no single values, each with
+        its notice.
     checksum : int or None
         Of all rows, if it is known without reading them.
     cuts : ndarray or None
@@ -94,7 +95,7 @@ class Source(ABC):
     first_feature: int = 1
     stored_encoding: NDArray[np.uint8] | None = None
     categories: tuple[tuple[str, ...], ...] = ()
-    unused_columns: tuple[str, ...] = ()
+    unused_columns: Mapping[str, str] = MappingProxyType({})
     checksum: int | None = None
     cuts: NDArray[np.int64] | None = None
     has_weights = has_offsets = False

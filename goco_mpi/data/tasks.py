@@ -17,7 +17,9 @@ T = TypeVar("T")
 
 RESULTS_AHEAD = 8
 """Results per thread that may wait in `in_lanes`. If each is as large as its text, parsing needs more than these."""
-PROGRESS_PERIOD_S = 10.0
+PROGRESS_PERIOD_S, TERMINAL_PERIOD_S = 10.0, 0.5
+"""Between two lines of progress, and between two updates of one line on a terminal."""
+_ERASE = "\x1b[2K"
 quiet = False
 """Whether this process prints neither progress nor notices about the data, as with ``--quiet``."""
 
@@ -123,13 +125,29 @@ def notify(text: str) -> None:
 
 
 class Progress:
-    """Prints now and then how far a long step is, on rank 0 only."""
+    """Shows now and then how far a long step is, on rank 0 only. On a terminal, one line is updated until `close`."""
 
     def __init__(self, step: str, rank: int) -> None:
-        self._step, self._rank, self._last = step, rank, time.monotonic()
+        self._step, self._rank, self._last, self._is_open = step, rank, time.monotonic(), False
 
     def show(self, state: str) -> None:
-        """Print the state, unless the last line is recent."""
-        if self._rank == 0 and time.monotonic() - self._last >= PROGRESS_PERIOD_S:
-            self._last = time.monotonic()
+        """Print the state, unless the last one is recent."""
+        if (
+            self._rank
+            or quiet
+            or (waited_s := time.monotonic() - self._last) < min(PROGRESS_PERIOD_S, TERMINAL_PERIOD_S)
+        ):
+            return
+        if sys.stderr.isatty():
+            step = self._step if len(self._step) <= 40 else f"{self._step[:12]}...{self._step[-25:]}"  # in one line
+            print(f"{_ERASE}goco: {step}: {state}", end="\r", file=sys.stderr, flush=True)
+            self._last, self._is_open = time.monotonic(), True
+        elif waited_s >= PROGRESS_PERIOD_S:
             notify(f"{self._step}: {state}")
+            self._last = time.monotonic()
+
+    def close(self) -> None:
+        """Remove the line from a terminal."""
+        if self._is_open:
+            print(_ERASE, end="", file=sys.stderr, flush=True)
+            self._is_open = False

@@ -115,6 +115,8 @@ def load_source(
         ) as opened:
             if opened.unused_columns and readers.root:
                 notify(f"not used as features: {', '.join(map(repr, opened.unused_columns))}.")
+                for text in (text for text in opened.unused_columns.values() if "data.dates" in text):
+                    notify(f"{text} fit takes keys as {{'source': PATH, KEY: VALUE}}.")
             return load_rows(opened, readers, placement, divide, "separate")
 
     rows = load_on(ranks) if needs_all else load_without_late(ranks, ranks.holders, location, load_on)

@@ -16,6 +16,7 @@ from sklearn.pipeline import Pipeline, make_pipeline, make_union
 from sklearn.preprocessing import FunctionTransformer, OneHotEncoder
 
 from goco_mpi.data.tables import cells
+from goco_mpi.data.tables.amounts import replacements
 from goco_mpi.data.tables.bins import Bins
 from goco_mpi.data.tables.columns import Column
 from goco_mpi.data.tables.encoding import Encoding, other_spellings
@@ -153,7 +154,8 @@ def _to_numbers(column: Column, encoding: Encoding) -> Steps:
     elif column.kind == "boolean":
         steps = [*_cleaned(marks), *_on_text("lower"), methodcaller("replace", {"true": "1", "false": "0", "": None})]
     else:
-        steps = [gaps, pd.to_numeric]
+        plain = replacements(column.sign) | {cells.THOUSANDS[encoding.decimal]: "", ",": "."} if column.sign else {}
+        steps = [gaps, *(methodcaller("replace", *one, regex=True) for one in plain.items()), pd.to_numeric]
         if further:
             steps.append(methodcaller("mask", methodcaller("isin", marked_numbers(further, encoding.decimal).tolist())))
     return [*steps, methodcaller("astype", "Float64"), methodcaller("to_numpy", np.float64, na_value=np.nan)]

@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.linear.empty_bins import stand_ins
 from goco_mpi.linear.inner_columns import Categories, with_effects_outside
 from goco_mpi.linear.without_events import with_usual_values
 
@@ -40,14 +41,19 @@ class Preparation:
         With standard errors, bins or groups: the training rows of each category.
     sizes_are_rows : ndarray of bool, shape (), or None
         True if each row counts once in these sizes, instead of with its weight.
-    category_bins : ndarray of shape (n_columns, 2), or None
-        For each column of bins: its first feature, and the end of those that are no gap.
+    category_bins : ndarray of shape (2, n_features), or None
+        With bins: the two coordinates of each category in `goco_mpi.linear.empty_bins`.
     category_groups : ndarray or None
         For pairs, and for nested columns with such a value: the groups of `goco_mpi.linear.inner_columns`.
+    nested_groups : ndarray or None
+        With ``model.refit`` and a weak penalty: the same for all columns that are nested without the test rows.
     nearest_bins : ndarray of shape (n_features,), or None
-        The feature whose coefficient each one gets. It is another one for a bin without training rows.
+        The feature whose coefficient each one gets. It is another one for a bin without training rows,
+        and for its combinations.
     first_intercept : ndarray of shape (), or None
         With offsets, for methods that only take gradient steps. Their step size follows from the curvature there.
+    scored_scales : ndarray or None
+        With ``model.refit``: the scales of the first features without the test rows, relative to those of all rows.
     deviations : ndarray of shape (n_features,) or None
         Estimates of the standard deviations of the features, unless ``scale`` has them. Only a report uses them.
     covariance : ndarray of shape (), or None
@@ -70,22 +76,18 @@ class Preparation:
     category_sizes: NDArray[np.float64] | None = None
     category_groups: NDArray[np.int32] | None = None
     nearest_bins: NDArray[np.intp] | None = None
-    category_bins: NDArray[np.int64] | None = None
+    category_bins: NDArray[np.int32] | None = None
     sizes_are_rows: NDArray[np.bool_] | None = None
+    scored_scales: NDArray[np.float64] | None = None
+    nested_groups: NDArray[np.int32] | None = None
 
     def with_sizes(self, sizes: NDArray[np.float64]) -> Preparation:
         """Return the preparation for so many training rows of each category. One without rows is in no group."""
-        features, groups = np.arange(len(sizes)), self.category_groups
-        nearest = features.copy()
-        for own in (slice(*ends) for ends in (() if self.category_bins is None else self.category_bins)):
-            if sizes[own].any():
-                nearest[own] = own.start + nearest_filled(sizes[own] > 0.0)
-        return replace(
-            self,
-            category_sizes=sizes,
-            category_groups=None if groups is None else groups[:, sizes[groups[2]] > 0.0],
-            nearest_bins=None if np.array_equal(nearest, features) else nearest,
-        )
+        groups, nearest = self.category_groups, None
+        if self.category_bins is not None and self.category_starts is not None:
+            nearest = stand_ins(self.category_bins, self.category_starts.tolist(), sizes)
+        groups = None if groups is None else groups[:, sizes[groups[2]] > 0.0]
+        return replace(self, category_sizes=sizes, category_groups=groups, nearest_bins=nearest)
 
     def first_params(self, n_params: int) -> NDArray[np.float64]:
         """Return the parameters at which a run begins."""
@@ -132,15 +134,3 @@ class Preparation:
             table[-1] += self.shift @ table[:-1]
             table[:-1] *= self.scale[:, None]
         return table[: len(given)].reshape(-1)
-
-
-def nearest_filled(has_rows: NDArray[np.bool_]) -> NDArray[np.intp]:
-    """Return for each bin the nearest one with rows, and of two the lower one.
-
-    Examples
-    --------
-    >>> nearest_filled(np.array([False, True, False, True])).tolist()
-    [1, 1, 1, 3]
-    """
-    filled = np.flatnonzero(has_rows)
-    return filled[np.searchsorted((filled[:-1] + filled[1:]) / 2, np.arange(len(has_rows)))]

@@ -308,6 +308,14 @@ class Problem:
         problem.objective = objective
         return problem
 
+    def with_scales(self, factors: Array | None) -> Problem:
+        """Return the problem whose penalty is on the parameters times these factors, if there are any."""
+        if factors is None:
+            return self
+        objective = copy.copy(self.objective)
+        objective.penalty = objective.penalty.scaled(factors)
+        return self.with_objective(objective)
+
     def with_rows(self, rows: Callable[[int], WeightedRows]) -> Problem:
         """Return the problem on other rows."""
         problem = copy.copy(self)

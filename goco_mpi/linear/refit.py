@@ -77,6 +77,8 @@ class HeldOutTest:
         The part of the whole weight that is trained on.
     traces : ndarray of shape (n_classes,) or None
         Above 0 for a class that only test rows have: the part of each row that is trained on. See `TRACE`.
+    has_own_scales : bool
+        Whether the penalty of the scored fit has `Preparation.scored_scales`.
     """
 
     ends: tuple[int, ...]
@@ -85,6 +87,7 @@ class HeldOutTest:
     seed: int
     share: float = 1.0
     traces: Array | None = None
+    has_own_scales: bool = False
 
     def trained(self, problem: Problem, piece: int) -> NDArray[Any]:
         """Return the part of each row of a piece that is not in the test."""
@@ -106,6 +109,13 @@ class HeldOutTest:
         objective = copy.copy(problem.objective)
         objective.unit_weight /= total
         return problem.with_objective(objective).with_rows(functools.cache(trained))
+
+    def scales(self, problem: Problem) -> Array | None:
+        """Return the factors on the parameters in the penalty of the scored fit."""
+        if not self.has_own_scales or problem.preparation is None or (own := problem.preparation.scored_scales) is None:
+            return None
+        objective = problem.objective
+        return objective.per_parameter(np.pad(own, (0, objective.n_features - len(own)), constant_values=1.0))
 
     def scores(self, problem: Problem, params: Array) -> Sums[ModelScores]:
         """Return the scores of a model on the test rows."""
@@ -227,7 +237,7 @@ def _begun(problem: Problem, refit: RefitPlan, plan: PathPlan | None, state: Ref
     share = float((trained + traces * whole).sum())
     if isinstance(fit, PathState) and plan is not None and plan.is_short:
         fit = replace(fit, columns=(yield from measure_columns(penalised)))
-    held_out = replace(held_out, share=share, traces=traces if traces.any() else None)
+    held_out = replace(held_out, share=share, traces=traces if traces.any() else None, has_own_scales=counts != "yes")
     return replace(state, fit=fit, held_out=held_out, is_rough=_may_be_rough(problem, fit, int(ends[-1])))
 
 
@@ -252,8 +262,8 @@ def _fit_training_rows(
     After a search on many rows that model is as rough as the fits of the search, or even the best of them.
     """
     if plan is None:
-        return (yield from minimize(training, fit, tolerance, watch=watch)), None
-    plan = replace(plan, weights_are_counts=held_out.counts == "yes")
+        return (yield from minimize(training.with_scales(held_out.scales(training)), fit, tolerance, watch=watch)), None
+    plan = replace(plan, weights_are_counts=held_out.counts == "yes", last_scales=held_out.scales(training))
     adapted, max_passes = plan.for_rows(held_out.ends[-1]), np.inf
     if adapted.tolerance != plan.tolerance and not fit.first_params.any():  # a warm start may know the test rows
         tolerance = max(tolerance, adapted.tolerance)

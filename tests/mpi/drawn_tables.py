@@ -9,7 +9,7 @@ import goco_mpi as goco
 
 N_ROWS = 500
 POWERS = {"least_squares": 0.0, "poisson": 1.0, "tweedie": 1.5, "gamma": 2.0}
-STRENGTHS = {"weak": 1e-7, "l2": 1e-2, "l1": 1e-3}
+STRENGTHS = {"weak": 1e-7, "l2": 1e-2, "l1": 1e-3, "both": 1e-3}
 
 
 class Case(NamedTuple):
@@ -74,7 +74,8 @@ def write(table, name):
 def model_keys(case):
     """Return the table ``[model]`` of a run."""
     strength = STRENGTHS.get(case.penalty, 0.0)
-    model = {"l1": {"l2": 0.0, "l1": strength}, "search": {"search": True}}.get(case.penalty, {"l2": strength})
+    model = {"l1": {"l2": 0.0, "l1": strength}, "both": {"l2": strength, "l1": strength}, "search": {"search": True}}
+    model = model.get(case.penalty, {"l2": strength})
     return model | {"kind": case.kind} | ({"power": 1.5} if case.kind == "tweedie" else {})
 
 

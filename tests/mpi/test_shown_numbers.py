@@ -5,6 +5,7 @@ that of ``goco score`` for a model that was trained on a file without these rows
 """
 
 import contextlib
+import functools
 import io
 import json
 import re
@@ -12,7 +13,7 @@ import re
 import numpy as np
 import pandas as pd
 import pytest
-from drawn_tables import drawn, model_keys, total_weight, train, write
+from drawn_tables import POWERS, STRENGTHS, drawn, fitted, model_keys, total_weight, train, write
 
 import goco_mpi as goco
 from goco_mpi.cli.main import main
@@ -139,29 +140,41 @@ def test_shown_coefficients_are_changes_of_the_predictions(session, folder, seed
 
 
 def with_keys(seed):
-    """Return a case whose rows have three times or groups, and that key of ``[data]``. Each has other values."""
+    """Return a case whose rows have three times or groups, and that key of ``[data]``. Each has other values.
+
+    Means, quantiles and hashes come from all rows, so these cases do not depend on them. Nor do they depend on the
+    choice among equally good models, which an L1 penalty alone leaves open, and the scales of an unpenalised one.
+    """
     case, rng = drawn(seed), np.random.default_rng([seed, 1])
-    table = case.table[case.table.get("w", 1.0) * np.ones(len(case.table)) > 0.0]
-    order = table["size"].fillna(3.0) + table.town.fillna("t0").str[1:].astype(int) * rng.choice([0.0, 0.5])
+    table = case.table[case.table.get("w", 1.0) * np.ones(len(case.table)) > 0.0].fillna({"size": 3.0, "year": 2020})
+    order = table["size"] + table.town.fillna("t0").str[1:].astype(int) * rng.choice([0.0, 0.5])
     order = (order + rng.choice([0.05, 1.0]) * rng.normal(size=len(table))).rank(method="first", pct=True)
     table = table.assign(key=np.searchsorted(np.cumsum(KEY_SIZES) / sum(KEY_SIZES), order))
-    by = str(rng.choice(["time", "groups"]))
-    return case._replace(table=table, data=case.data | {"ignore": ["key"]}), by
+    data = case.data | {"ignore": ["key"]}
+    if data.pop("max_categories", None) and ["size", "plan"] not in data["pairs"]:
+        data["max_categories"] = 4
+    if data["bins"] == {"size": 5} or (not data["bins"] and ["size", "plan"] in data["pairs"]):
+        data["bins"] = {"size": [2.0, 2.6, 3.2, 3.8]}
+    penalty = {"l1": "both", "none": "l2" if case.entry == "scaled run" else "none"}.get(case.penalty, case.penalty)
+    return case._replace(table=table, data=data, penalty=penalty), str(rng.choice(["time", "groups"]))
 
 
-def scores_of_new_model(session, case, model, trained, scored, keys):
-    """Return the output of ``goco score`` for a model of some rows, which has the bins of the given ``model``."""
-    edges = {bins.name: list(bins.edges) for bins in model.encoding_.bins if bins.is_feature}
-    name = f"of {sorted(set(case.table.key[trained]))} {keys}".replace("/", "")
+def approx(case, score):
+    """Return a score with four digits. Where coefficients have no optimum, new values depend on the solver's end."""
+    is_open = case.penalty in ("none", "weak") and case.kind not in ("least_squares", "gamma") and case.data["pairs"]
+    return pytest.approx(score, rel=0.01 if is_open else 1e-4, abs=1e-4)
+
+
+def scores_of_new_model(session, case, trained, scored, keys):
+    """Return the output of ``goco score`` for a model of the rows of some keys."""
     files = {part: f"{part} {case.data['source']}" for part in ("trained", "scored")}
-    for part, rows in (("trained", trained), ("scored", scored)):
-        session.from_root(lambda: write(case.table[rows], files[part]))  # noqa: B023
-    data = case.data | {"source": files["trained"], "bins": edges, "test_fraction": 0.0}
-    data |= {"standardize": case.entry == "scaled run"}
-    goco.train({"edition": 3, "data": data, "model": keys, "method": {"kind": "lbfgs", "tolerance": 1e-9}}, out=name)
+    for part, own in (("trained", trained), ("scored", scored)):
+        session.from_root(functools.partial(write, case.table[case.table.key.isin(own)], files[part]))
+    data = case.data | {"source": files["trained"], "test_fraction": 0.0, "standardize": case.entry == "scaled run"}
+    goco.train({"edition": 3, "data": data, "model": keys}, out="new", force=True)
     session.barrier()
     with contextlib.redirect_stdout(io.StringIO()) as printed:
-        assert main(["score", name, files["scored"], "--json"]) == 0
+        assert main(["score", "new", files["scored"], "--json"]) == 0
     return json.loads(session.comm.bcast(printed.getvalue()))["model"]
 
 
@@ -173,24 +186,47 @@ def test_the_test_score_is_that_of_a_model_without_the_test_rows(session, folder
     session.from_root(lambda: write(case.table, case.data["source"]))
     result = train(case._replace(data=case.data | {by: "key", "test_fraction": 0.25}))
     session.barrier()
-    record = read_run(folder / "out").run["result"]
-    is_test = case.table.groupby("key").key.transform("size") == record["refit"]["test_rows"]
-    keys = model_keys(case)
-    if keys.pop("search", False):
-        keys["l2"] = (
-            result.path["chosen"] * total_weight(case) / total_weight(case._replace(table=case.table[~is_test]))
+    record, sizes, keys = read_run(folder / "out").run["result"], case.table.key.value_counts(), model_keys(case)
+    (tested,) = sizes.index[sizes == record["refit"]["test_rows"]]
+    if keys.pop("search", False):  # its penalty stands beside the summed loss
+        share = total_weight(case._replace(table=case.table[case.table.key != tested])) / total_weight(case)
+        keys["l2"] = result.path["chosen"] / share
+    right = scores_of_new_model(session, case, sizes.index.drop(tested), [tested], keys)
+    score = next(right[name] for name in ("accuracy", "r2", "d2") if name in right)
+    assert record["test_score"] == approx(case, score), case[:4]
+    if "log_loss" in right:
+        assert record["test_log_loss"]["model"] == approx(case, right["log_loss"]), case[:4]
+
+
+@pytest.mark.variants(8)
+@SEEDS
+def test_the_loss_of_a_fold_is_that_of_a_model_without_its_rows(session, seed):
+    case, by = with_keys(seed)
+    case = case._replace(entry=case.entry.removeprefix("scaled "))  # all folds have the scales of all rows
+    session.from_root(lambda: write(case.table, case.data["source"]))
+    folds = [([0], [1]), ([0, 1], [2])] if by == "time" else [([1, 2], [0]), ([0, 2], [1]), ([0, 1], [2])]
+    # A path does not look for nested columns, which only matter beside a weak penalty.
+    strength = STRENGTHS.get(case.penalty) or 1e-4
+    strength = max(strength, 1e-3 if "region" in case.table else 1e-5)
+    ratio, keys = 0.5 * (case.penalty == "both"), model_keys(case._replace(penalty="none")) | {"scaled_penalty": False}
+    options, is_beside_sum = {"cv": len(folds), "tol": 1e-9}, case.entry != "run" and case.kind not in POWERS
+    if case.entry == "run":
+        data, keys["l1"] = case.data | {by: "key", "test_fraction": 0.0}, ratio * strength
+        path = {"penalty": "l2", "values": [0.1, (1 - ratio) * strength], "folds": len(folds), "tolerance": 1e-9}
+        path = goco.train({"edition": 3, "data": data, "model": keys, "path": path}).path
+    elif is_beside_sum:
+        model = goco.LogisticRegressionCV(Cs=[0.1, 1 / (300 * strength)], l1_ratios=[ratio], **options)
+        path = fitted(model, case, **{by: "key"}).path_
+    else:
+        model = goco.TweedieRegressorCV(power=POWERS[case.kind], alphas=[0.1, strength], l1_ratio=ratio, **options)
+        path = fitted(model, case, **{by: "key"}).path_
+    right = []
+    for trained, scored in folds:
+        weight = total_weight(case._replace(table=case.table[case.table.key.isin(trained)]))
+        own = strength * (300 / weight if is_beside_sum else 1.0)
+        scores = scores_of_new_model(
+            session, case, trained, scored, keys | {"l1": ratio * own, "l2": (1 - ratio) * own}
         )
-    right = scores_of_new_model(session, case, goco.load_model("out"), ~is_test, is_test, keys)
-    print(
-        "RESULT test",
-        seed,
-        case[:3],
-        by,
-        case.data,
-        case.table.isna().any().any(),
-        record["test_score"],
-        right.get("accuracy", right.get("r2", right.get("d2"))),
-        (record.get("test_log_loss") or {}).get("model"),
-        right.get("log_loss"),
-        sep="|",
-    )
+        right.append(scores["log_loss"] if "log_loss" in scores else scores["deviance"] / 2)
+    found = [fold[0][1] for fold in path["losses"]]
+    assert sorted(found) == approx(case, sorted(right)), case[:4]

@@ -25,6 +25,7 @@ WINDOW_BYTES = 16 << 10
 LONG_SEARCH_BYTES = 1 << 20
 """Text for which it pays to search without Python's lock first."""
 MAX_LINE_BYTES = 64 << 20
+QUOTES_ADVICE = " If its quotes are ordinary characters, set data.quotes = false."
 BACKSLASH_ADVICE = " Set data.backslashes to true if a backslash escapes a quote, otherwise to false."
 
 
@@ -188,7 +189,7 @@ class TextFiles(BlockFiles):
         """Return the error for a line without an end."""
         return InputError(
             f"{self.subject(file)} must have lines of at most {MAX_LINE_BYTES >> 20} MiB. It has a longer one, or a "
-            "quote that is never closed."
+            "quote that is never closed." + QUOTES_ADVICE * bool(self.separators)
         )
 
     def _read(self, block: Block, first: int) -> bytes:
@@ -253,8 +254,8 @@ class TextFiles(BlockFiles):
             raise self.too_long(file)
         if self._line_end(text + b"\n", 0, len(text)) is None:
             raise InputError(
-                f"{self.subject(file)} has a quote that is never closed. If its quotes are ordinary characters, set "
-                "data.quotes = false." + BACKSLASH_ADVICE * (b'\\"' in text)
+                f"{self.subject(file)} has a quote that is never closed.{QUOTES_ADVICE}"
+                + BACKSLASH_ADVICE * (b'\\"' in text)
             )
         if text:
             yield Block(file, number), begun, text

@@ -137,7 +137,7 @@ class TableSource(ParsedSource[Any]):
             summary = self._reading.settle(self._convert_all, self._examine)
         self._is_settled, self.n_unlabelled = True, summary.n_unlabelled
         _release_memory()
-        self.unused_columns = tuple(self._reading.unused)
+        self.unused_columns = self._reading.left_out()
         self._use_targets(summary)
         self._use_features(summary)
         for text in (

@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.data.tables.columns import Column
-from goco_mpi.linear.preparation import nearest_filled
+from goco_mpi.linear.empty_bins import nearest_filled
 
 MAX_VALUES = 1 << 14
 """Different values up to which quantiles are exact."""

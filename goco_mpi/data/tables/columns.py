@@ -49,6 +49,8 @@ class Column(msgspec.Struct, frozen=True, omit_defaults=True):
         The first of the hundred years that two digits stand for.
     n_digits : int
         Of hashed codes with leading zeros: their common length, or -1 if their lengths differ.
+    sign : str
+        The sign that the numbers share, such as ``%`` or ``$``.
     """
 
     name: str
@@ -62,6 +64,7 @@ class Column(msgspec.Struct, frozen=True, omit_defaults=True):
     kept_marks: tuple[str, ...] = ()
     first_year: int = cells.FIRST_YEAR
     n_digits: int = 0
+    sign: str = ""
 
     @property
     def width(self) -> int:
@@ -86,6 +89,8 @@ class Plan(msgspec.Struct, frozen=True):
     table_rules : int
     to_bin : set of str
         Features that get bins, unless they are categories.
+    strict : set of str
+        Columns in training for which no key allows signs, or times of several forms.
     """
 
     features: tuple[Column, ...]
@@ -101,6 +106,7 @@ class Plan(msgspec.Struct, frozen=True):
     groups: Column | None = None
     time: Column | None = None
     to_bin: frozenset[str] = frozenset()
+    strict: frozenset[str] = frozenset()
 
     @property
     def switches(self) -> TableSwitches:
@@ -115,7 +121,9 @@ class Plan(msgspec.Struct, frozen=True):
     def wanted(self) -> dict[str, bool]:
         """Return the name of each column, and whether a reader of text may return numbers for it."""
         found = {
-            column.name: column.kind == "number" and all(map(_PLAIN_NUMBER.fullmatch, column.missing))
+            column.name: column.kind == "number"
+            and not column.sign
+            and all(map(_PLAIN_NUMBER.fullmatch, column.missing))
             for column in self.features
         }
         return found | {column.name: False for column in self.columns()[len(self.features) :]}

@@ -18,6 +18,7 @@ from msgspec.structs import asdict
 
 from goco_mpi.config.data_keys import SEPARATOR_NAMES
 from goco_mpi.config.schema import DataConfig, replace
+from goco_mpi.config.switches import WITH_FILLED_BINS
 from goco_mpi.data.compiled_text import compiled, contains
 from goco_mpi.data.files import text_files
 from goco_mpi.data.files.backslashes import are_escapes, unescaped, with_doubled_quotes
@@ -26,12 +27,14 @@ from goco_mpi.data.files.listing import DataFile, unpacked_bytes
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.parsed_source import CellError
 from goco_mpi.data.tables import cells
+from goco_mpi.data.tables.amounts import without_sign
 from goco_mpi.data.tables.arrays import texts, whole
 from goco_mpi.data.tables.columns import Names, listed
 from goco_mpi.data.tables.csv_layout import SEPARATORS, Layout, as_utf8, decoded, find_layout
 from goco_mpi.data.tables.encoding import Encoding, reading_keys
 from goco_mpi.data.tables.new_rows import MAX_VOTERS
 from goco_mpi.data.tables.plain_text import plain_columns
+from goco_mpi.data.tables.quoted_rows import first_joined
 from goco_mpi.data.tables.table_files import TableFiles
 from goco_mpi.data.tables.times import read_dates
 from goco_mpi.data.tables.wide_text import wide_columns
@@ -52,6 +55,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
 
     def __init__(self, config: DataConfig, files: Sequence[DataFile], trained: Encoding | None = None) -> None:
         super().__init__(files)
+        self._refuses_quoted_rows = config.switches.refuses_quoted_rows  # also for a model of earlier rules
         if trained:
             config = replace(
                 config, table_rules=trained.table_rules, **_inherited(trained, config, ("encoding", "quotes"))
@@ -271,9 +275,24 @@ class CsvFiles(text_files.TextFiles, TableFiles):
             row = wrong[0]
             found = f"Expected {row.expected_columns} columns, got {row.actual_columns}"
             advice = f"Correct the line, or set data.separator (now {layout.separator!r}) or data.skip_rows."
+            advice += text_files.QUOTES_ADVICE * (self.config.quotes and '"' in row.text)
             advice += text_files.BACKSLASH_ADVICE * ('\\"' in row.text)
             raise CellError(f" is not a CSV file: {found}", (row.number or 1) - 1, f": {row.text[:60]!r}. {advice}")
+        if self._refuses_quoted_rows and self.config.quotes:
+            self._check_quotes(text, len(table[0]), layout)
         return len(table[0]), table
+
+    def _check_quotes(self, text: bytes, n_rows: int, layout: Layout) -> None:
+        """Refuse a quoted cell that holds rows."""
+        if found := first_joined(text, n_rows, layout.separator, len(layout.names)):
+            start, n_joined = found
+            line = decoded(text[start : start + 240].splitlines()[0], None)
+            raise CellError(
+                f" has a quote that joins {n_joined} rows into one. It opens",
+                len(self._parse(text[:start], layout, {0: False}, [])[0]),
+                f": {line[:60]!r}.{text_files.QUOTES_ADVICE} If a cell does hold such lines, set "
+                f"data.table_rules = {WITH_FILLED_BINS}.",
+            )
 
     def _check_one_header(self, text: bytes, layout: Layout) -> None:
         """Refuse a line that repeats the names of the columns, as in files that were joined."""
@@ -354,9 +373,9 @@ def _is_row(trained: Encoding, line: list[str]) -> bool:
         if word in (*column.words, *cells.NO_NUMBER, *trained.plan.marks(column)):
             return True
         if column.kind == "date":
-            return bool(np.isfinite(read_dates(texts([word]), column.date_format))[0])
+            return bool(np.isfinite(read_dates(texts([word]), column.date_format, any_time=True))[0])
         if column.kind != "category":
-            return bool(np.isfinite(cells.read_numbers(texts([word]), trained.decimal))[0])
+            return bool(np.isfinite(cells.read_numbers(without_sign(texts([word]), column.sign), trained.decimal))[0])
     return not trained.may_have_titles
 
 

@@ -156,7 +156,7 @@ def find_layout(
     while len(names) > width and not names[-1].strip():
         names.pop()
     names = [name if name.strip() else f"Unnamed: {number}" for number, name in enumerate(names)]
-    is_distinct = width > 1 and any(name.strip() and not _is_value(name.strip()) for name in first.cells)
+    is_distinct = width > 1 and any(name.strip() and not is_value(name.strip()) for name in first.cells)
     return Layout(separator, names, True, first.stop, titles, first.text * is_distinct)
 
 
@@ -164,6 +164,13 @@ def find_layout(
 def _cell_pattern(separator: str) -> re.Pattern[str]:
     mark = re.escape(separator)
     return re.compile(rf'(?:"([^"]*(?:""[^"]*)*)")?([^{mark}]*){mark}')
+
+
+def cells_of(line: str, separator: str) -> list[str]:
+    """Return the cells of a line, without their quotes."""
+    if '"' not in line:
+        return line.split(separator)
+    return [quoted.replace('""', '"') + rest for quoted, rest in _cell_pattern(separator).findall(line + separator)]
 
 
 def _lines(subject: str, text: bytes, start: int, is_all: bool, separator: str, config: DataConfig) -> list[_Line]:
@@ -180,10 +187,7 @@ def _lines(subject: str, text: bytes, start: int, is_all: bool, separator: str, 
         if line.count(separator) >= MAX_COLUMNS:
             raise InputError(f"{subject} must have at most {MAX_COLUMNS} columns. Got {line.count(separator) + 1}.")
         check_columns(subject, line.count(separator) + 1)
-        cells = line.split(separator)
-        if config.quotes and '"' in line:
-            pairs = _cell_pattern(separator).findall(line + separator)
-            cells = [quoted.replace('""', '"') + rest for quoted, rest in pairs]
+        cells = cells_of(line, separator) if config.quotes else line.split(separator)
         if any(map(str.strip, cells)):
             lines.append(_Line(start, stop, line, cells))
         start = stop
@@ -211,11 +215,11 @@ def _first_line(lines: Sequence[_Line], width: int, known: set[str], no_titles: 
     body = [
         [rows[row][at] for row in full[len(full) // 2 :] if rows[row][at] not in NO_NUMBER] for at in range(len(places))
     ]
-    numeric = [at for at, cells in enumerate(body) if 2 * sum(map(_is_value, cells)) > len(cells)]
+    numeric = [at for at, cells in enumerate(body) if 2 * sum(map(is_value, cells)) > len(cells)]
     filled = [at for at, cells in enumerate(body) if cells]
 
     def has_words(row: int) -> bool:
-        return any(rows[row][at] not in NO_NUMBER and not _is_value(rows[row][at]) for at in numeric)
+        return any(rows[row][at] not in NO_NUMBER and not is_value(rows[row][at]) for at in numeric)
 
     def is_title(row: int) -> bool:
         cells, n_filled = lines[row].cells, sum(bool(rows[row][at]) for at in filled)
@@ -224,7 +228,7 @@ def _first_line(lines: Sequence[_Line], width: int, known: set[str], no_titles: 
         if len(cells) != width:  # a header may lack the separator at the end of the rows, or be the only one with it
             next_names = row + 1 < len(lines) and has_words(row + 1)
             return next_names or len(cells) == 1 or (len(cells) < width - 1 and not numeric)
-        n_values = sum(_is_value(rows[row][at]) for at in numeric)
+        n_values = sum(is_value(rows[row][at]) for at in numeric)
         is_data = n_values > 0 and not has_words(row) and 2 * n_filled > len(filled)
         return not is_data and any(not rows[row][at] for at in filled if at)
 
@@ -232,7 +236,7 @@ def _first_line(lines: Sequence[_Line], width: int, known: set[str], no_titles: 
     if not no_titles:
         first = next((row for row in range(len(lines)) if not is_title(row)), 0)
         if first > full[0] and not has_words(first):  # the lines before are data with gaps, or a header with gaps
-            is_lone = [sum(map(bool, rows[row])) == 1 and not _is_value(rows[row][0]) for row in range(first)]
+            is_lone = [sum(map(bool, rows[row])) == 1 and not is_value(rows[row][0]) for row in range(first)]
             first = next((row for row in full if row < first and not (is_lone[row] and rows[row][0])), first)
     top, rest = rows[first], rows[first + 1 :]
     repeated = [any(row[at] == cell for row in rest) for at, cell in enumerate(top)]
@@ -249,12 +253,13 @@ def _first_line(lines: Sequence[_Line], width: int, known: set[str], no_titles: 
     return first, len(set(top)) == len(top) and (is_new or has_index or (is_known and not is_position))
 
 
-def _is_value(cell: str) -> bool:
+def is_value(cell: str) -> bool:
+    """Return whether a cell looks like a number or a date."""
     return bool(_VALUE.fullmatch(cell))
 
 
 def _counts_up(cells: Sequence[str]) -> bool:
     """Return whether cells are 0, 1, 2 and so on, as pandas names the columns of an array, or successive years."""
-    names = [cell for cell in cells[:EXAMINED_COLUMNS] if _is_value(cell)]
+    names = [cell for cell in cells[:EXAMINED_COLUMNS] if is_value(cell)]
     first = int(names[0]) if len(names) > 2 and re.fullmatch(r"[12][0-9]{3}", names[0]) else 0
     return len(names) > 1 and names == [str(first + number) for number in range(len(names))]

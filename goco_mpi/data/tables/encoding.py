@@ -72,6 +72,8 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
         False if the training file is known to have had no lines above the table.
     bins : tuple of Bins
     pairs : tuple of Pair
+    other_signs : tuple of (str, str)
+        `Column.sign` of the columns that are no features.
     """
 
     columns: tuple[Column, ...]
@@ -90,6 +92,7 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
     may_have_titles: bool = True
     bins: tuple[Bins, ...] = ()
     pairs: tuple[Pair, ...] = ()
+    other_signs: tuple[tuple[str, str], ...] = ()
 
     def __repr__(self) -> str:
         return f"Encoding({len(self.columns)} columns, {self.n_features} features)"
@@ -132,8 +135,10 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
         return {role: self.other_column(name) for role, name in roles.items() if name is not None}
 
     def other_column(self, name: str, kind: str = "number") -> Column:
-        """Return a column that is no feature, with its marks for missing values."""
-        return Column(name, kind, missing=dict(self.other_marks).get(name, ()))
+        """Return a column that is no feature, with its marks for missing values and its sign."""
+        return Column(
+            name, kind, missing=dict(self.other_marks).get(name, ()), sign=dict(self.other_signs).get(name, "")
+        )
 
     @cached_property
     def numeric(self) -> list[Column]:
@@ -186,7 +191,9 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
     @property
     def is_plain(self) -> bool:
         """Whether the features are the columns themselves."""
-        return not self.bins and all(one.kind in ("number", "boolean") and not one.has_gaps for one in self.columns)
+        return not self.bins and all(
+            one.kind in ("number", "boolean") and not (one.has_gaps or one.sign) for one in self.columns
+        )
 
     def feature_names(self) -> list[str]:
         """Return a name for each feature, in the order of a model's coefficients."""
@@ -197,16 +204,11 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
             names += [f"{column.name}#{number}" for number in range(column.n_hashes)]
         return names
 
-    def binned(self) -> list[tuple[Bins, slice]]:
-        """Return the bins that are features, each with these features apart from that of a gap."""
-        starts = zip((bins for bins in self.bins if bins.is_feature), self.starts[len(self.of_words) :], strict=False)
-        return [(bins, slice(start, start + len(bins.upper_edges))) for bins, start in starts]
-
     def stand_ins(self) -> NDArray[np.intp]:
         """Return for each feature the one whose coefficient applies: itself, unless it is a bin without rows."""
-        found = np.arange(self.n_features)
-        for bins, own in self.binned():
-            found[own] = own.start + bins.nearest[:-1]
+        found, features = np.arange(self.n_features), (bins for bins in self.bins if bins.is_feature)
+        for bins, start in zip(features, self.starts[len(self.of_words) :], strict=False):
+            found[start : start + len(bins.upper_edges)] = start + bins.nearest[:-1]
         return found
 
     def typed_labels(self, labels: NDArray[Any]) -> NDArray[Any]:

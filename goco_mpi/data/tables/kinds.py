@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from decimal import Decimal
 from typing import Any, NamedTuple
 
@@ -12,10 +12,11 @@ import numpy as np
 
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import cells
+from goco_mpi.data.tables.amounts import sign_of, without_sign
 from goco_mpi.data.tables.arrays import take, text_of, texts
 from goco_mpi.data.tables.columns import IDENTIFIER, Column, listed
 from goco_mpi.data.tables.evidence import Evidence
-from goco_mpi.data.tables.times import read_dates
+from goco_mpi.data.tables.times import day_of, read_dates
 
 MAX_MISTAKES = 3
 """Different words among numbers or dates that are taken for mistakes."""
@@ -49,6 +50,7 @@ _USUAL_FORMS = tuple(day + time for day in _DAYS for time in _TIMES)
 """The only forms beside ISO 8601 in a target, and under the first rules."""
 _ALL_FORMS = tuple(day + time for day in _DAYS + _RARE_DAYS for time in _TIMES + _RARE_TIMES)
 _LIKE_DATE = r"^(\d+[-/ ]\w+[-/ ]\d\d|\d\d+\.\d\d\.\d\d|\d+\.\d+\.\d{4}|\w+ \d+, \d{4}|\d\d?[A-Za-z]{3}\d\d)"
+_LIKE_TIME = r"(^|\s)(\d{1,4}[-/.]\w{1,3}[-/.]\d{2,4}|\d\d?:\d\d)|[A-Za-z]{3}.* (19|20)\d\d\b"
 _LIKE_MONTH = r"^((19|20)\d\d[-/]\d\d|(\d\d/|[A-Za-z]+[- ])(19|20)\d\d)$"
 _LIKE_NUMBER = r"^[-+(]?\p{Sc}? ?\p{Nd}[\p{Nd}.,]*( ?[%\p{Sc}]|[-)]| [\pL°/]{1,4})?$"
 SERIAL = re.compile(r"(?i:(.*[_ .])?(no|nr|number|key)\.?)|.*[a-z](No|Nr|Number|Key)|.*#")
@@ -87,6 +89,11 @@ class Rules(NamedTuple):
     is_target: bool = False
     is_regression: bool = False
 
+    @property
+    def is_loose(self) -> bool:
+        """Whether numbers may share a sign, and dates may have any times."""
+        return self.config.loose_forms or self.fixed in ("number", "date")
+
 
 def infer(name: str, evidence: Evidence, rules: Rules) -> Verdict:
     """Return the kind of a column.
@@ -96,6 +103,8 @@ def infer(name: str, evidence: Evidence, rules: Rules) -> Verdict:
     typed, fixed = +evidence.types, rules.fixed
     if "other" in typed:
         return Verdict(Column(name, "other"))
+    if rules.is_loose and (amounts := _as_amounts(name, evidence, rules)):
+        return amounts
     if fixed in ("number", "category") or (not fixed and "category" in typed):
         return Verdict(Column(name, fixed or "category"))
     if rules.is_target and not fixed and (labels := _as_labels(name, evidence, rules)):
@@ -123,9 +132,24 @@ def infer(name: str, evidence: Evidence, rules: Rules) -> Verdict:
         return Verdict(
             Column(name, "category"),
             f"is read as categories, as {word[:60]!r} is not a number",
-            "If that marks a missing number, name it in data.missing.",
+            f"To drop the {sign!r}, name it in data.numbers."
+            if (sign := sign_of(texts([word])))
+            else "If that marks a missing number, name it in data.missing.",
         )
     return Verdict(Column(name, "category"))
+
+
+def _as_amounts(name: str, evidence: Evidence, rules: Rules) -> Verdict | None:
+    """Return the reading of numbers with a sign. Unless a key says so, a few different ones are categories."""
+    if rules.fixed not in (None, "number") or not evidence.words.n_rows:
+        return None
+    words = evidence.words.read()[0]
+    if not (sign := sign_of(words)):
+        return None
+    n_numbers = int(np.isfinite(cells.read_numbers(without_sign(words, sign), rules.decimal)).sum())
+    are_many = n_numbers > MAX_CODES and len(words) - n_numbers <= max(MAX_MISTAKES, n_numbers // 20)
+    is_found = are_many and "category" not in +evidence.types
+    return Verdict(Column(name, "number", sign=sign)) if rules.fixed or is_found else None
 
 
 def _like_number(words: Any) -> str:
@@ -215,21 +239,24 @@ def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Ver
     """Return the reading of words as dates, if most are."""
     given, first_year = rules.config.date_format, rules.config.first_year
     forms = [given] if given and rules.fixed else _date_formats(words, rules)
+    if rules.is_loose and not (given or rules.is_target or (forms and _n_dates(words, forms[0]) == len(words))):
+        days = _day_formats(words)
+        forms = [next((form for form in forms if day_of(form) == day), day) for day in days] or forms
     if not forms:
         return None
     form = forms[0]
     column = Column(name, "date", form, first_year=first_year if first_year and "%y" in form else cells.FIRST_YEAR)
-    days = read_dates(words, form, column.first_year)
+    days = read_dates(words, form, column.first_year, rules.is_loose)
     is_date, others = np.isfinite(days), np.flatnonzero(np.isnan(days))
     if len({one[:2] for one in forms}) > 1:
         doubt = (
             f"has dates such as {words[int(is_date.argmax())].as_py()!r}, in which the day or the month may come first"
         )
         return Verdict(column, doubt, f"Set data.date_format = {forms[0]!r} or {forms[1]!r}.", is_refused=True)
-    may_be_categories = not is_sure and form in _MONTHS + _RARE_DAYS
+    may_be_categories = not is_sure and form in _MONTHS + _RARE_DAYS and not cells.has_character(words, ":")
     if not is_sure and len(others) > (0 if may_be_categories else MAX_MISTAKES):
         doubt = f"is read as categories, as {words[int(others[0])].as_py()[:60]!r} is not a date in the form {form}"
-        return Verdict(Column(name, "category"), doubt)
+        return Verdict(Column(name, "category"), doubt, date_advice(words))
     if "%y" in form and not first_year and is_date.any():
         first, last = int(np.nanargmin(days)), int(np.nanargmax(days))
         read = (f"{words[at].as_py()!r} as {np.datetime64(int(days[at] // 1), 'D')}" for at in sorted({first, last}))
@@ -273,6 +300,30 @@ def _date_formats(words: Any, rules: Rules) -> list[str]:
     return [form for form, count in counts.items() if count == max(counts.values()) > len(words) / 2]
 
 
+def _day_formats(words: Any) -> list[str]:
+    """Return the formats of the day with which the most words are dates with any time, if these are more than half."""
+    if not len(words) or cells.matching(words, _LIKE_DATE).mean() <= 0.5:
+        return []
+    some = take(words, np.arange(0, len(words), max(1, len(words) // 12)))
+    likely = (day for day in (cells.ISO, *_DAYS, *_RARE_DAYS) if _n_dates(some, day, any_time=True))
+    counts = {day: _n_dates(words, day, any_time=True) for day in likely}
+    forms = [day for day, count in counts.items() if count == max(counts.values()) > len(words) / 2]
+    return [cells.ISO] if cells.ISO in forms else forms
+
+
+def _n_dates(words: Any, form: str, any_time: bool = False) -> int:
+    return int(np.isfinite(read_dates(words, form, any_time=any_time)).sum())
+
+
+def date_advice(words: Any) -> str:
+    """Return the key that reads some words as dates; nothing unless most look like dates."""
+    if not len(words) or cells.matching(words, _LIKE_TIME).mean() <= 0.5:
+        return ""
+    if any(_n_dates(words, form, any_time=True) == len(words) for form in _day_formats(words)):
+        return "To read its dates, name it in data.dates."
+    return "If it holds dates, name it in data.dates, with their form in data.date_format."
+
+
 def _are_seasons(words: Any) -> bool:
     """Return whether words are like 2010-11 and 2011-12."""
     pairs = [re.fullmatch(r"\d\d(\d\d).(\d\d)", word) for word in words.to_pylist()]
@@ -302,8 +353,8 @@ class Vote(NamedTuple):
         return usual if self.n_points == self.n_commas else "." if self.n_points > self.n_commas else ","
 
 
-def vote(evidence: Mapping[str, Evidence]) -> Vote:
-    """Return the evidence for the decimal mark in those of some columns that mostly hold numbers as text."""
+def vote(evidence: Mapping[str, Evidence], loose: Container[str]) -> Vote:
+    """Return the evidence for the decimal mark in columns that mostly hold numbers, ``loose`` ones with a sign."""
     n_points, n_commas, has_commas, unclear = 0, 0, False, {}
     for name, one in evidence.items():
         if not one.words.n_rows or one.types["category"]:
@@ -311,6 +362,7 @@ def vote(evidence: Mapping[str, Evidence]) -> Vote:
         words = one.words.read()[0]
         if not (cells.has_character(words, ".") or cells.has_character(words, ",")):
             continue
+        words = without_sign(words, sign_of(words)) if name in loose else words
         point, comma = (cells.matching(words, cells.NUMBER[mark]) for mark in ".,")
         if (point | comma).mean() > 0.5:
             n_points, n_commas = n_points + int((point & ~comma).sum()), n_commas + int((comma & ~point).sum())

@@ -58,7 +58,7 @@ def with_decimal(
         for name, values in first_rows(list(columns)[:MAX_VOTERS]).items()
         if cells.kind_of(values) in (None, "category")
     }
-    found = vote(evidence)
+    found = vote(evidence, {name for name, column in columns.items() if column.sign})
     if found.n_points != found.n_commas:
         return replace(plan, decimal=found.mark(trained.decimal))
     grouped = set(columns if trained.grouped is None else trained.grouped)

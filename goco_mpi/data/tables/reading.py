@@ -23,6 +23,7 @@ from goco_mpi.config.data_keys import BINS_OF_PAIR
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import cells, kinds
+from goco_mpi.data.tables.amounts import sign_of
 from goco_mpi.data.tables.arrays import of_numpy, texts, whole
 from goco_mpi.data.tables.columns import IDENTIFIER, Column, Names, Plan, choose, listed, marks_by_column, similar
 from goco_mpi.data.tables.derived import EachBlock, derived_of, with_derived
@@ -125,6 +126,7 @@ class Reading:
             for name in dict.fromkeys([*self.used, *(() if is_typed else names.all)])
             if name not in ignored and self._fixed.get(name, "number") == "number" and not config.decimal
         ]
+        self._strict = frozenset(() if config.loose_forms else set(self.used).difference(self._fixed))
         self._named = {name for name in self._features if IDENTIFIER.fullmatch(name.strip())}
         self._evidence: dict[str, Evidence] = {}
         self._serials: dict[str, Evidence] = {}
@@ -254,7 +256,8 @@ class Reading:
     def _decide(self, changed: Container[str]) -> None:
         config, evidence = self._config, self._evidence
         self._vote = vote = kinds.vote(
-            {name: one for name in self.voters if (one := evidence.get(name)) and one.n_rows}
+            {name: one for name in self.voters if (one := evidence.get(name)) and one.n_rows},
+            set(self.used).difference(self._strict),
         )
         decimal = config.decimal or (vote.mark(".") if vote.has_commas else ".")
         kept = self._verdicts if decimal == self.plan.decimal else {}
@@ -276,7 +279,7 @@ class Reading:
         for name in set(self.unused).difference([self._time]):
             del self._verdicts[name]
         target = self._verdicts[self.target].column if self.target in self._verdicts else None
-        roles: dict[str, Any] = {key: self._marked(Column(name, "number")) for key, name in self._roles.items()}
+        roles: dict[str, Any] = {key: self._role(name) for key, name in self._roles.items()}
         self.plan = Plan(
             tuple(column for column in features if column.name not in self.unused),
             target,
@@ -287,9 +290,15 @@ class Reading:
             groups=Column(self._groups, "category") if self._groups else None,
             time=self._verdicts[self._time].column if self._time in self._verdicts else None,
             to_bin=frozenset(self._derived.columns),
+            strict=self._strict,
             **roles,
         )
         self._columns = {column.name: column for column in self.plan.columns()}
+
+    def _role(self, name: str) -> Column:
+        """Return a column of weights, offsets or exposures."""
+        evidence = None if name in self._strict else self._evidence.get(name)
+        return self._marked(Column(name, "number", sign=sign_of(evidence.words.read()[0]) if evidence else ""))
 
     def _verdict(self, name: str, decimal: str) -> kinds.Verdict:
         is_target, evidence = name == self.target, self._evidence[name]
@@ -329,6 +338,18 @@ class Reading:
         has_only_numbers = all(column.kind in ("number", "boolean") for column in features)
         is_dropping = self._identifiers == "drop" or (self._identifiers != "keep" and not has_only_numbers)
         return unused if is_dropping and len(unused) < len(features) else []
+
+    def left_out(self) -> dict[str, str]:
+        """Return the notice about each of the `unused` columns."""
+        found = {}
+        for name in self.unused:
+            words, advice = self._evidence[name].words.read()[0], "See data.ignore."
+            reason = "it identifies rows" if name in self._identifying else f"it holds no single values, but {_OTHER}"
+            if name in self._identifying and name not in self._named:
+                reason = f"nearly all its values differ, such as {words[0].as_py()[:60]!r}"
+                advice = kinds.date_advice(words) or advice
+            found[name] = f"column {name!r} is left out, as {reason}. {advice}"
+        return found
 
     @property
     def has_named_classes(self) -> bool:
@@ -478,6 +499,9 @@ class Reading:
         ]:
             advice = "name it in data.ignore" if self._has_keys else "remove it"
             found.append(f"{listed(names)} is used as a feature. If it only identifies rows, {advice}.")
+            for name in (name for name in names if not self._verdicts[name].doubt):
+                if advice := kinds.date_advice(self._evidence[name].words.read()[0]):
+                    found.append(self._text(name, "is read as categories", advice))
         for column in encoding.of_words:
             found += self._mark_notices(column)
             found += similar(column.name, column.words[:COMPARED_WORDS], "categories")

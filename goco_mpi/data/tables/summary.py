@@ -181,5 +181,7 @@ class TableSummary:
                 columns.append(replace(column, mean=total / (count << _UNIT_BITS), has_gaps=count < self.n_rows))
         spellings = tuple(sorted(self._spellings.items())) if len(self._spellings) < MAX_SPELLINGS else ()
         names: dict[str, Any] = {role: one.name for role in ("target", *ROLES) if (one := getattr(plan, role))}
-        marks = tuple((one.name, one.missing) for one in plan.columns()[len(plan.features) :] if one.missing)
+        others = plan.columns()[len(plan.features) :]
+        marks = tuple((one.name, one.missing) for one in others if one.missing)
+        names["other_signs"] = tuple((one.name, one.sign) for one in others if one.sign)
         return Encoding(tuple(columns), plan.decimal, plan.missing, spellings, other_marks=marks, **names)

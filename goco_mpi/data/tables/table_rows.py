@@ -15,6 +15,7 @@ from goco_mpi.compute.vectors import Array, returnable
 from goco_mpi.data.parsed_source import CellError, Parsed
 from goco_mpi.data.row_numbers import Rows, count
 from goco_mpi.data.tables import cells
+from goco_mpi.data.tables.amounts import sign_of, without_sign
 from goco_mpi.data.tables.arrays import hashes, is_bytes, storage, take, texts, to_numpy, whole
 from goco_mpi.data.tables.cells import Words
 from goco_mpi.data.tables.columns import Column, Plan
@@ -188,22 +189,23 @@ def numbers_of(values: Any, column: Column, plan: Plan, text: Words | None = Non
     if kind == column.kind or {kind, column.kind} == {"number", "boolean"}:
         numbers = cells.typed_numbers(array)
     elif kind == "other":
-        raise _wrong_word(column, 0, str(array.type))
+        raise _wrong_word(column, 0, str(array.type), plan)
     else:
         codes, words = cells.without(text or _words_of(array, column), cells.NO_NUMBER + marks)
+        plain = without_sign(words, column.sign)
         if column.kind == "date":
-            numbers = read_dates(words, column.date_format, column.first_year)
+            numbers = read_dates(words, column.date_format, column.first_year, column.name not in plan.strict)
         elif column.kind in ("number", "boolean"):
-            numbers = cells.read_numbers(words, plan.decimal)
+            numbers = cells.read_numbers(plain, plan.decimal)
         elif column.kind == "duration":
             numbers = read_durations(words)
         else:
             numbers = np.full(len(words), np.nan)
         if (wrong := (np.isnan(numbers) & ~cells.among(words, ("",)))[codes]).any():
             row = int(wrong.argmax())
-            raise _wrong_word(column, row, words[int(codes[row])].as_py())
+            raise _wrong_word(column, row, words[int(codes[row])].as_py(), plan)
         if column.name in plan.ungrouped:
-            _check_ungrouped(Words(codes, words), column, plan.decimal)
+            _check_ungrouped(Words(codes, plain), column, plan.decimal)
         numbers = numbers[codes]
     if marks and column.kind in ("number", "date"):
         return np.where(_is_marked(numbers, array.type, column, plan), np.nan, numbers)
@@ -255,10 +257,17 @@ def _check_ungrouped(text: Words, column: Column, decimal: str) -> None:
             )
 
 
-def _wrong_word(column: Column, row: int, word: str) -> CellError:
+def _wrong_word(column: Column, row: int, word: str, plan: Plan) -> CellError:
     what, advice = "real numbers", " For another decimal mark, set data.decimal." * any(mark in word for mark in ".,")
+    is_strict, own = column.name in plan.strict, texts([word])
     if column.kind == "date":
         what, advice = f"dates ({column.date_format})", " For other dates, set data.date_format."
+        if is_strict and np.isfinite(read_dates(own, column.date_format, any_time=True))[0]:
+            advice = " For times of several forms, name the column in data.dates."
+    elif column.sign:
+        what += f" with {column.sign!r}"
+    elif is_strict and (sign := sign_of(own)):
+        advice = f" To drop a {sign!r} that all its cells have, name the column in data.numbers."
     return CellError(
         f": column {column.name!r} must hold {'durations' if column.kind == 'duration' else what}. Got {word[:60]!r}",
         row,

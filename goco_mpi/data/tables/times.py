@@ -20,6 +20,7 @@ from numpy.typing import NDArray
 from goco_mpi.compute.vectors import Array
 from goco_mpi.data.tables.arrays import take, text_of, texts, to_numpy
 from goco_mpi.data.tables.cells import DAY_S, FIRST_YEAR, ISO, among, typed_numbers
+from goco_mpi.data.tables.time_zones import ZONE, in_utc
 
 MIN_ARRAY_WORDS = 64
 """Fewer words are read faster one by one."""
@@ -48,10 +49,16 @@ _FIELDS = {
     ".": r"\.",
 }
 _ISO_FORM = "%Y-%m-%d(?:[ T]%H:%M(?::%S.%f)?%z?)?(?: UTC)?"
+_ANY_TIME = (
+    f"(?:(?:,? +|[T:]){_FIELDS['%H']}:{_FIELDS['%M']}(?::{_FIELDS['%S']}{_FIELDS['.%f']})?"
+    f"(?: ?(?P<any_half>[AaPp][Mm]))?(?: ?{_FIELDS['%z']})?)?$"
+)
 
 
-def read_dates(words: Any, form: str, first_year: int = FIRST_YEAR) -> Array:
+def read_dates(words: Any, form: str, first_year: int = FIRST_YEAR, any_time: bool = False) -> Array:
     """Return the days since 1970 that words stand for, in this form or as in ISO 8601, and NaN for other words.
+
+    With ``any_time``, the day may be followed by a time in any usual form, or by none.
 
     Examples
     --------
@@ -70,6 +77,8 @@ def read_dates(words: Any, form: str, first_year: int = FIRST_YEAR) -> Array:
         rows = np.flatnonzero(np.isnan(values) & is_own)
         if len(rows) >= MIN_ARRAY_WORDS and (pattern := _pattern_of(own_form)):
             values[rows] = _days_by_pattern(take(words, rows), pattern, first_year)
+        if any_time and (day := day_of(own_form)) and len(rows := np.flatnonzero(np.isnan(values) & is_own)):
+            values[rows] = _days_with_any_time(take(words, rows), day, first_year)
     rows = np.flatnonzero(np.isnan(values) & (is_iso | (form != ISO)))
     for row, word in zip(rows, take(words, rows).to_pylist(), strict=True):
         with contextlib.suppress(ValueError, OverflowError):
@@ -81,6 +90,32 @@ def read_dates(words: Any, form: str, first_year: int = FIRST_YEAR) -> Array:
                     time = time.replace(year=first_year + (time.year - first_year) % 100)
             values[row] = time.replace(tzinfo=time.tzinfo or datetime.UTC).timestamp() / DAY_S
     return values
+
+
+def day_of(form: str) -> str | None:
+    """Return the part of a usual form before its time.
+
+    Examples
+    --------
+    >>> day_of("%d.%m.%Y %H:%M"), day_of("%d.%m.%Y %H Uhr")
+    ('%d.%m.%Y', None)
+    """
+    found = re.fullmatch(
+        r"(.*?)(?:[ T:]%[HI]:%M(?::%S(?:\.%f)?)?(?: %p)?(?: ?%z)?)?", "%Y-%m-%d" if form == ISO else form
+    )
+    return (
+        found[1] if found and "%d" in found[1] and not re.search("%[HI]", found[1]) and _pattern_of(found[1]) else None
+    )
+
+
+def _days_with_any_time(words: Any, day: str, first_year: int) -> Array:
+    """Return the days since 1970 for words that have a day of this form, and NaN for all others."""
+    found = pc.extract_regex(words, rf"^(?P<time>.+?)[ \[](?P<zone>{ZONE})\]?$")
+    no_zone = texts([""])[0]
+    times, zones = (pc.coalesce(*both) for both in zip(found.flatten(), (words, no_zone), strict=True))
+    zones = pc.if_else(pc.match_substring_regex(times, r":\d\d.*(Z|[-+][\d:]+)$"), no_zone, zones)  # an offset decides
+    days = _days_by_pattern(times, str(_pattern_of(day)).removesuffix("$") + _ANY_TIME, first_year)
+    return in_utc(days, zones)
 
 
 def _pattern_of(form: str) -> str | None:
@@ -114,6 +149,9 @@ def _days_by_pattern(words: Any, pattern: str, first_year: int) -> Array:
     day = first + number("day", default=1) - 1
     half = position("half", (f"{datetime.time(hour):%p}" for hour in (0, 12)))
     hour = number("clock") % 12 + 12 * half if "clock" in fields else number("hour")
+    if "any_half" in fields:
+        own = position("any_half", ("", "AM", "PM"))
+        hour = np.where(own == 0, hour, np.where(hour > 12, 24, hour % 12 + 12 * (own - 1)))
     minutes = 60 * (24 * day + hour) + number("minute")
     if "sign" in fields:
         minutes += np.where(among(fields["sign"], ("-",)), 1, -1) * (60 * number("zone_hours") + number("zone_minutes"))

@@ -51,6 +51,10 @@ class Penalty:
         """Return the gradient of the loss plus that of the L2 part."""
         return vectors.mapped(lambda l2, x, g: l2 * x + g, self.l2, params, gradient)
 
+    def scaled(self, factors: Array) -> Penalty:
+        """Return the penalty on the parameters times these factors."""
+        return Penalty(self.l2 * factors**2, None if self.l1 is None else self.l1 * factors, self.positive)
+
     def of_columns(self, columns: Any, n_outputs: int) -> Penalty:
         """Return the penalty on the coefficients of some columns."""
         parts: list[Any] = [self.l2] if self.is_smooth else [self.l2, self.l1, self.positive]

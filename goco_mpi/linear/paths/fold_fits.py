@@ -25,7 +25,7 @@ from goco_mpi.pieces.sums import Sums, agreed
 
 def chosen_problem(problem: Problem, plan: PathPlan, scores: PathScores) -> Problem:
     """Return the problem of the last fit."""
-    return problem.with_objective(plan.penalised(problem.objective, *scores.chosen()))
+    return problem.with_objective(plan.penalised(problem.objective, *scores.chosen())).with_scales(plan.last_scales)
 
 
 def with_strength(rows: Problem, plan: PathPlan, strength: float, l1_ratio: float, share: float) -> Problem:

@@ -78,6 +78,8 @@ class PathPlan:
         Whether it has a model before it has chosen: the best so far.
     shuffles : bool
         Whether spread folds are `RandomFolds`, if there are enough rows.
+    last_scales : ndarray or None
+        Factors on the parameters in the penalty of the last fit.
     """
 
     folds: Folds
@@ -107,6 +109,7 @@ class PathPlan:
     most_folds: int = 1
     leaves_best: bool = False
     shuffles: bool = False
+    last_scales: Array | None = None
 
     @property
     def follows_data(self) -> bool:

@@ -1,4 +1,4 @@
-"""Name the key that gives a better model, if a default from before edition 3 harms a run. Only one rank looks."""
+"""Name the key for a better model, if a default before edition 3 or the scaling harms a run. Only one rank looks."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ SMALL_UNIT = 0.1
 """Standard deviation below which a number may be in too large a unit for its penalty."""
 HELD_BACK = 0.1
 """Ratio of a number's penalty to the curvature of the loss along it, from which its coefficient shrinks notably."""
+RARE_ROWS, MANY_RARE = 10, 0.01
+"""Rows below which a category learns mostly noise without a penalty, and the harmful number of such ones per row."""
 
 
 def notify_of_rows(config: RunConfig, rows: HeldRows) -> None:
@@ -40,6 +42,20 @@ def notify_of_rows(config: RunConfig, rows: HeldRows) -> None:
     if rows.preparation.category_counts is not None and objective.is_regression and may_take_penalty:
         way = "model.search = true" if can_refit else "model.l2"
         notify(f"without a penalty, a rare category may get an extreme rate. Set {way}.")
+
+
+def notify_of_scaling(config: RunConfig, rows: HeldRows) -> None:
+    """Print a notice if ``data.standardize`` frees many rare categories from the penalty."""
+    prepared, n_rows = rows.preparation, sum(rows.sizes)
+    if prepared.scale is None or prepared.category_starts is None or config.model.standard_errors:
+        return
+    n_rare = np.count_nonzero(n_rows * prepared.scale[prepared.category_starts[0] :] ** 2 < RARE_ROWS)
+    needs_scaling = config.method.kind != "lbfgs" and not config.method.preconditioned
+    if n_rare >= max(RARE_ROWS, MANY_RARE * n_rows) and not needs_scaling:
+        notify(
+            f"data.standardize weakens the penalty of {n_rare:,} categories with under {RARE_ROWS} rows, which then "
+            "learn noise. Set it to false; model.scaled_penalty scales only the numbers."
+        )
 
 
 def notify_of_units(config: RunConfig, outcome: Outcome) -> None:

@@ -86,6 +86,7 @@ def train_experiment(
         layout, local, loading, point = loaded.layout, loaded.local, loaded.loading, loaded.point
         if loading.rows is not None and loading.rows.readers.root:
             earlier_defaults.notify_of_rows(config, loading.rows)
+            earlier_defaults.notify_of_scaling(config, loading.rows)
         if warm_start is not None and warm is not None:
             is_table = local.preparation is not None and local.preparation.encoding is not None
             resume.check_warm_start(loading.readers or session, warm_start, warm, local.n_params, is_table)

@@ -30,6 +30,7 @@ ADDED_KEYS = (
             "topology.schedule",
             "data.bins",
             "data.pairs",
+            "data.loose_forms",
             "model.standard_errors",
             "placement.nodes",
         ),

@@ -1,0 +1,61 @@
+"""Numbers whose cells share a sign, such as ``13.56%`` or ``$1,200.00``. The sign is dropped: 13.56% is 13.56."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import pyarrow.compute as pc
+
+from goco_mpi.data.tables.arrays import to_numpy
+from goco_mpi.data.tables.cells import matching
+
+PERCENT = "%"
+_SPACE = "[ \N{NO-BREAK SPACE}\N{NARROW NO-BREAK SPACE}]?"
+_MINUS = "[-+\N{MINUS SIGN}]?"
+_SIGN = r"%|[A-Z]{0,3}\p{Sc}"
+_DIGITS = r"[.,]?\d[^\pL\p{Sc}%]*?"
+
+
+def sign_of(words: Any) -> str:
+    """Return the sign that most of some words have beside a number, if there is one.
+
+    Examples
+    --------
+    >>> from goco_mpi.data.tables.arrays import texts
+    >>> sign_of(texts(["-$5", "$1,200.00", "free"])), sign_of(texts(["5 %"])), sign_of(texts(["5", "6", "7%"]))
+    ('$', '%', '')
+    """
+    pattern = rf"^\(?{_MINUS}(?P<before>{_SIGN})?{_SPACE}{_MINUS}{_DIGITS}{_SPACE}(?P<after>{_SIGN})?\)?$"
+    if not len(words) or matching(words, r"[^-+\d.,A-Za-z _/:]").mean() <= 0.5:  # classes of Unicode take long
+        return ""
+    signs = [one["before"] + one["after"] for one in pc.extract_regex(words, pattern).to_pylist() if one]
+    found = max(sorted(set(signs)), key=signs.count, default="")
+    return found if 2 * signs.count(found) > len(words) else ""
+
+
+def replacements(sign: str) -> dict[str, str]:
+    """Return the patterns that remove a sign, in their order. Accountants put a negative amount in brackets."""
+    own = re.escape(sign)
+    return {
+        rf"^\((.*{own}.*)\)$": r"-\1",
+        rf"^({_MINUS})(?:{own}{_SPACE}(.+)|(.+?){_SPACE}{own})$": r"\1\2\3",
+    }
+
+
+def without_sign(words: Any, sign: str) -> Any:
+    """Return words without their sign. Among percentages, another number than 0 may be a fraction, and is spoiled.
+
+    Examples
+    --------
+    >>> from goco_mpi.data.tables.arrays import texts
+    >>> without_sign(texts(["-$5", "($1,200)", "7", "5 €"]), "$").to_pylist()
+    ['-5', '-1,200', '7', '5 €']
+    """
+    if not sign:
+        return words
+    if sign == PERCENT and not to_numpy(pc.ends_with(words, PERCENT), bool).all():
+        words = pc.replace_substring_regex(words, r"^([^%]*[1-9][^%]*)$", r"\1?")
+    for pattern, plain in replacements(sign).items():
+        words = pc.replace_substring_regex(words, pattern, plain)
+    return words
