@@ -157,7 +157,7 @@ class DataConfig(Table, frozen=True):
     """Tables: pairs of columns whose combinations are further categories, such as ``[["cut", "color"]]``. A number
     takes part with its ``bins``, or else with 8 that only serve its pairs. With up to 8 values it loses its slope."""
     loose_forms: bool = False
-    """Tables: find the forms of ``numbers`` and ``dates`` in all columns, and not only in those that these keys name."""
+    """Tables: find the forms of ``numbers`` and ``dates`` also in columns that these keys do not name."""
 
     @property
     def switches(self) -> TableSwitches:

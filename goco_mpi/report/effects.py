@@ -101,7 +101,7 @@ class _Table:
             self._columns[own], self._shares[own] = own.start, _shares(self._deviations[own])
         numeric = self._encoding.numeric if self._encoding else []
         gaps = [place for place, column in enumerate(numeric) if column.has_gaps]
-        self._columns[self._starts[0] - len(gaps) : self._starts[0]] = gaps
+        self._columns[self._starts[0] - len(gaps) : self._starts[0]], self._has_gaps = gaps, bool(gaps)
 
         is_finite = ~found.lacks_outcome
         merits = self._shares.round(6) + 2.0 * (found.values[first:] != "") + 4.0 * is_finite
@@ -113,8 +113,14 @@ class _Table:
             np.where(is_finite[:, None], self._saved, self._saved.clip(-INFINITE, INFINITE))
         )
 
+    @property
+    def _shows_spreads(self) -> bool:
+        """Whether they are known, and say more than the effects of single numbers."""
+        is_plain = len(self._starts) == 1 and not self._found.outputs and not self._has_gaps
+        return self._found.deviations is not None and not is_plain
+
     def _spreads_of(self, table: Array) -> Array:
-        """Return the spread of each column at its first feature; with several outputs, their root mean square.
+        """Return the spread of each column at its first feature; with several outputs, the largest one.
 
         A gap gets the mean of its number, so that the two are not correlated.
         """
@@ -122,8 +128,9 @@ class _Table:
         for own in map(slice, self._starts, self._starts[1:]):
             table[own] -= self._shares[own] @ table[own]
         is_number = np.arange(len(table)) < self._starts[0]
-        variances = np.where(is_number, self._deviations**2, self._shares) * np.square(table).mean(axis=1)
-        return np.sqrt(np.bincount(self._columns, variances, len(table)))
+        variances = np.where(is_number, self._deviations**2, self._shares)[:, None] * np.square(table)
+        np.add.at(totals := np.zeros_like(variances), self._columns, variances)
+        return np.asarray(np.sqrt(totals.max(axis=1)))
 
     def shown(self) -> Shown:
         """Return all coefficients if they are few, and otherwise some of the most important columns."""
@@ -131,14 +138,15 @@ class _Table:
         has_intercept = found.has_intercept or bool(self._changes.bases)
         rows, nested = [self._row(INTERCEPT)] * has_intercept, list[int]()
         for column in columns:
-            spread = {} if found.deviations is None else {"spread": _number(column.spread, 3)}
             own = [self._row(feature) for feature in column.features]
             if column.n_values:
                 values = f"{column.n_values:,} value{'s' * (column.n_values > 1)}"
                 own.insert(0, {"name": f"{printable(column.name)} ({values})"})
             nested += range(len(rows) + 1, len(rows) + len(own))
-            rows += [own[0] | spread, *own[1:]]
-        titles = [*self._row(0), *["spread"] * (found.deviations is not None)]
+            rows += [own[0] | {"spread": _number(column.spread, 3)}, *own[1:]]
+        titles = [*self._row(0), *["spread"] * self._shows_spreads]
+        if self._starts[0] == 0 and "effect" in titles:
+            titles.remove("effect")
         drawn = [] if found.deviations is None else self._chosen(MAX_DRAWN)
         return Shown(
             [title.removeprefix(_OUTPUT) for title in titles],
@@ -203,8 +211,15 @@ class _Table:
             cells["classes"] = "" if feature in self._changes.bases else self._classes(output, other)
         if uncertainty is not None:
             cells["95 % from"], cells["to"] = map(_ratio if found.ratio_title else _number, uncertainty[feature, 1:])
+        if found.deviations is not None:
+            cells["effect"] = _number(change * self._deviations[feature], 3) if self._has_slope(feature) else ""
         is_empty = not self._has_estimate[feature] or (feature == INTERCEPT and uncertainty is None)
         return row | (dict.fromkeys(cells, "") if is_empty else cells)
+
+    def _has_slope(self, feature: int) -> bool:
+        """Return whether a feature is a number, and all its steps change the output alike. In a pair they do not."""
+        is_number = 0 <= feature < self._starts[0] and self._columns[feature] == feature
+        return is_number and self._names[feature] not in self._changes.base_bins
 
     def _change(self, feature: int) -> tuple[float, int, int]:
         """Return the change of the output that changes most, and that output. A class is compared with another one."""
@@ -220,15 +235,15 @@ class _Table:
         return " : ".join(printable(self._found.outputs[place]) for place in places)
 
     def _effect(self, feature: int) -> tuple[str, list[float]] | None:
-        """Return the entry of the figure. A number rises by its deviation, unless a pair makes its steps unequal."""
+        """Return the entry of the figure. A number rises by its deviation."""
         name, step, uncertainty = printable(self._names[feature]), 1.0, self._changes.uncertainty
         change, output, other = self._change(feature)
-        if feature < self._starts[0] and self._columns[feature] == feature:
-            if self._names[feature] in self._changes.base_bins:
-                return None
+        if self._has_slope(feature):
             is_boolean = self._encoding is not None and self._encoding.numeric[feature].kind == "boolean"
             step = 1.0 if is_boolean else float(_number(self._deviations[feature], 3))
             name += "=true" if is_boolean else f" + {step:g}"
+        elif self._names[feature] in self._changes.base_bins:
+            return None
         if self._found.outputs:
             name += f" ({self._classes(output, other) if self._has_classes else self._classes(output)})"
         ends = () if uncertainty is None else uncertainty[feature, 1:]
@@ -270,7 +285,9 @@ class _Table:
             )
         if found.deviations is None:
             notes.append("Numbers come before categories. A new fit ranks the columns by their contribution.")
-        else:
+        elif any(map(self._has_slope, shown)):
+            notes.append("The effect is the change by one standard deviation of a number.")
+        if self._shows_spreads:
             notes.append("The spread ranks the columns. It is the standard deviation of all that one adds to a row.")
         if len(shown) < len(self._saved) or len(found.outputs) > MAX_SIDE_BY_SIDE:
             command = f"goco report {shell_word(found.directory)} --coefficients FILE.csv"

@@ -104,6 +104,12 @@ def assert_printed(text, value, what):
     assert float(text) == pytest.approx(value, rel=10.0 ** (1 - n_digits), abs=1e-7), what
 
 
+def deviation_of(case, name):
+    """Return that of a number in the rows that are read. A gap has the mean."""
+    values = case.table[name][case.table.get("w", 1.0) * np.ones(len(case.table)) > 0.0].astype(float)
+    return values.fillna(values.mean()).std(ddof=0) or 1.0
+
+
 @pytest.mark.variants(12)
 @SEEDS
 def test_shown_coefficients_are_changes_of_the_predictions(session, folder, seed):
@@ -127,6 +133,10 @@ def test_shown_coefficients_are_changes_of_the_predictions(session, folder, seed
             if row.get("classes"):
                 change = -np.diff(change[list(map(int, row["classes"].split(" : ")))])
             assert_printed(ratio, np.exp(change[0]), row)
+        if row.get("effect"):
+            assert float(row["effect"]) == pytest.approx(
+                change[0] * deviation_of(case, row["name"]), rel=0.006, abs=1e-7
+            )
         n_checked += 1
     for label, (effect,) in shown.effects:
         name, step, classes = re.fullmatch(r"(.*?)(?:=true| \+ (\S+))?(?: \((\d : \d)\))?", label).groups()

@@ -46,9 +46,9 @@ def rows(file):
 
 
 def test_coefficients_have_names_and_units_of_the_data(goco, run):
-    assert "no base category" in goco(f"report {run}")
+    assert re.search(r"relative to zip=\S+ For another base", goco(f"report {run}"))
     printed = goco(f"report {run} --base zip==A1")
-    assert re.search(r"intercept 5 year 0.25 \S+ zip=007 3 \S+ zip==A1 0 0 zip=x -1 ", printed)
+    assert re.search(r"intercept 5 zip \(3 values\) \S+ zip=007 3 zip==A1 0 zip=x -1 year 0.25 ", printed)
     assert "relative to zip==A1" in printed
     goco(f"report {run} --base zip==A1 --coefficients c.csv")
     titles, *found = rows("c.csv")

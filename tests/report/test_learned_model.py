@@ -97,11 +97,13 @@ def test_odds_ratio_and_figure_have_the_interval_of_woolf(report):
     logs = np.log(6) + 1.959964 * error * np.array([0, -1, 1])
     for text in report():
         assert "LogisticRegression of 'y' on 100 rows" in text
-        assert " ".join(f"{one:.4g}" for one in (error, *np.exp(logs))) + f" {logs[0] / 2:.3g}" in text
+        assert " ".join(f"{one:.4g}" for one in (error, *np.exp(logs))) in text
+        assert f"city (2 values) {logs[0] / 2:.3g} city=a 0 " in text
     page = Path("page.html").read_text()
     limit = float(re.search(r"<span>0</span><span>(.*?)<", page)[1])
     places = re.search(r"--effect: (.*)%; --lower: (.*)%; --upper: (.*)%", page).groups()
-    assert (np.array(places, float) / 50 - 1) * limit == pytest.approx(logs / 2, abs=0.003)
+    assert (np.array(places, float) / 50 - 1) * limit == pytest.approx(logs, abs=0.006)
+    assert "<span>&larr; p</span><span>q &rarr;</span>" in page
 
 
 def test_odds_ratio_of_several_classes_names_two_of_them(report):

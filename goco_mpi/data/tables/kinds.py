@@ -240,8 +240,7 @@ def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Ver
     given, first_year = rules.config.date_format, rules.config.first_year
     forms = [given] if given and rules.fixed else _date_formats(words, rules)
     if rules.is_loose and not (given or rules.is_target or (forms and _n_dates(words, forms[0]) == len(words))):
-        days = _day_formats(words)
-        forms = [next((form for form in forms if day_of(form) == day), day) for day in days] or forms
+        forms = [next((form for form in forms if day_of(form) == day), day) for day in _day_formats(words)] or forms
     if not forms:
         return None
     form = forms[0]

@@ -25,7 +25,7 @@ AMONG_BREAKS = 4
 
 
 def first_joined(text: bytes, n_rows: int, separator: str, width: int) -> tuple[int, int] | None:
-    """Return where the first line with such a cell begins, and how many rows it joins. The text has ``n_rows``.
+    r"""Return where the first line with such a cell begins, and how many rows it joins. The text has ``n_rows``.
 
     Examples
     --------
