@@ -20,11 +20,13 @@ from write_path_states import (
     SEARCH_ROUNDS,
     fit,
 )
+from write_scored_folds import EXPERIMENT as WITH_BINS
 
 from goco_mpi import load_model, train
 from goco_mpi.linear.paths.folds import SpreadFolds
 from goco_mpi.record import fit_directory
 from goco_mpi.record.run_directory import read_run
+from goco_mpi.simulate.replay_run import replay
 
 
 @pytest.mark.filterwarnings("ignore:The best alpha")
@@ -66,3 +68,16 @@ def test_stored_refit_goes_on_to_its_result(tmp_path, name):
     )
     model = Ridge(result.path["chosen"] * len(y)).fit(scale(x), y)
     np.testing.assert_allclose(load_model(tmp_path / name).predict(x), model.predict(scale(x)), rtol=1e-6)
+
+
+@pytest.mark.parametrize("solver", [5, 6])
+def test_stored_search_with_bins_replays_and_keeps_the_scores_of_its_folds(tmp_path, monkeypatch, solver):
+    monkeypatch.chdir(tmp_path)
+    unpack(ARCHIVE.with_name(f"files-solver-{solver}.tar.xz"), tmp_path)
+    finished = read_run(tmp_path / "finished")
+    assert replay(finished).agrees
+    resumed, new = (train(WITH_BINS, out=out, resume=True).path["losses"] for out in ("stopped", "new"))
+    assert resumed_in(tmp_path / "stopped") > 0 and replay(read_run(tmp_path / "stopped")).agrees
+    stored = finished.run["result"]["path"]["losses"]
+    np.testing.assert_allclose(resumed, stored, rtol=1e-3)
+    assert (np.min(new) == pytest.approx(np.min(stored), rel=1e-3)) == (solver == 6)

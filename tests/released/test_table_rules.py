@@ -14,7 +14,8 @@ from write_table_rules import printed
 
 from goco_mpi import load_model, train
 
-RELEASES = [Release(f"table-rules-{rules}", []) for rules in (0, 1, 2, "2-types", 3, "3-types", 4, 5, "5-bins", 6)]
+ARCHIVES = 0, 1, 2, "2-types", 3, "3-types", 4, 5, "5-bins", 6, "6-quotes", 7
+RELEASES = [Release(f"table-rules-{rules}", []) for rules in ARCHIVES]
 RUNS = [(rules, name) for rules, release in enumerate(RELEASES) for name in release.runs]
 
 

@@ -28,7 +28,8 @@ N_PRINTED = 20
 
 
 def printed(run, name):
-    return goco("predict", run, name).splitlines()[1 : 1 + N_PRINTED]
+    earlier = ["--set", "data.table_rules=6"] * (name == "stray quotes.csv")  # new rows must not vanish
+    return goco("predict", run, name, *earlier).splitlines()[1 : 1 + N_PRINTED]
 
 
 def write_runs(name, is_root):

@@ -284,7 +284,9 @@ class CsvFiles(text_files.TextFiles, TableFiles):
 
     def _check_quotes(self, text: bytes, n_rows: int, layout: Layout) -> None:
         """Refuse a quoted cell that holds rows."""
-        if found := first_joined(text, n_rows, layout.separator, len(layout.names)):
+        width = len(layout.names)
+        columns = functools.partial(self._parse, text, layout, dict.fromkeys(range(width), False), [])
+        if found := first_joined(text, n_rows, layout.separator, width, columns):
             start, n_joined = found
             line = decoded(text[start : start + 240].splitlines()[0], None)
             raise CellError(

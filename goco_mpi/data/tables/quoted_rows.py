@@ -6,32 +6,42 @@ commas only has the separators.
 
 from __future__ import annotations
 
+import functools
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from goco_mpi.data.compiled_text import compiled, contains
 from goco_mpi.data.files.text_files import line_end, within_quotes
 from goco_mpi.data.tables.arrays import cut_into_words, take
-from goco_mpi.data.tables.cells import NO_NUMBER, matching
+from goco_mpi.data.tables.cells import NO_NUMBER, matching, words_of
 from goco_mpi.data.tables.csv_layout import cells_of, is_value
 
-COMPARED_LINES = 200
-"""Lines of a cell, and lines around it, whose values are compared."""
+COMPARED = 200
+"""The most lines of a cell, cells of two lines, and words of a column that are examined."""
+FEW_LINES, ROWS_PER_WORD = 10, 20
+"""So few lines must have the known words of a column in which each has so many rows."""
 AMONG_BREAKS = 4
 """Values that a cell must share with rows if the text has real line breaks in cells. Fewer may match by chance."""
 
 
-def first_joined(text: bytes, n_rows: int, separator: str, width: int) -> tuple[int, int] | None:
-    r"""Return where the first line with such a cell begins, and how many rows it joins. The text has ``n_rows``.
+class _Known(NamedTuple):
+    """The cells of a column outside of the lines in question."""
 
-    Examples
-    --------
-    >>> first_joined(b'1,a,5\n2,"b,6\n3,c,7\n4,d",8\n', 2, ",", 3)
-    (6, 3)
-    >>> first_joined(b'1,a,5\n2,"Main St, Apt 4\nSalem, OR",8\n', 2, ",", 3)
+    words: set[str]
+    has_numbers: bool
+    has_few_words: bool
+
+
+def first_joined(
+    text: bytes, n_rows: int, separator: str, width: int, columns: Callable[[], Sequence[Any]]
+) -> tuple[int, int] | None:
+    """Return where the first line with such a cell begins, and how many rows it joins.
+
+    The text has ``n_rows`` of this ``width``. ``columns`` parses all its cells, which most texts do not need.
     """
     if not contains(text, b'"'):
         return None
@@ -39,41 +49,51 @@ def first_joined(text: bytes, n_rows: int, separator: str, width: int) -> tuple[
     n_lines = compiled.count_lines(text) if compiled and mark == b"\n" else text.count(mark) + (text[-1:] != mark)
     if n_lines <= n_rows:
         return None
-    codes = np.frombuffer(text, np.uint8)
-    ends = np.union1d(np.flatnonzero(codes == mark[0]) + 1, len(text))
-    starts = np.append(0, ends[:-1])
-    n_separators = np.diff(np.searchsorted(np.flatnonzero(codes == ord(separator)), ends), prepend=0)
-    filled = np.flatnonzero((n_separators > 0) | (ends - starts > 2) | (width == 1))
-    is_full = n_separators[filled] >= width - 1
-    suspects = filled[:-1][is_full[:-1] & is_full[1:]]
-    suspects = suspects[matching(take(cut_into_words(codes, ends), suspects), _leaves_open(separator))]
-
+    starts, n_filled = _suspect_lines(text, mark, separator, width)
+    known = functools.cache(lambda: list(map(_known, columns())))
     found, n_joined, stop = [], 0, 0
-    for start in starts[suspects].tolist():
+    for start in starts:
         if start < stop or within_quotes(text, stop, start, separator.encode()):
             continue
         stop = line_end(text, start, start, separator.encode()) or len(text)
-        lines = [line.decode() for line in text[start:stop].splitlines() if line]
-        if rows := _as_rows(lines[: COMPARED_LINES - 1] + lines[COMPARED_LINES - 1 :][-1:], separator, width):
-            around = text[max(0, start - (1 << 14)) : start], text[stop : stop + (1 << 14)]
-            if n_values := _values_of_rows(rows, _plain_rows(around, separator, width)):
-                found.append((start, len(lines), n_values))
-                n_joined += len(lines) - 1
-    least = AMONG_BREAKS if len(filled) > n_rows + n_joined else 1
+        lines = list(filter(None, text[start:stop].splitlines()))
+        rows = _as_rows([*lines[:-1][:COMPARED], lines[-1]], separator, width)
+        if rows and (n_values := _values_of_rows(rows, known())):
+            found.append((start, len(lines), n_values))
+            n_joined += len(lines) - 1
+    least = AMONG_BREAKS if n_filled > n_rows + n_joined else 1
     return next(((start, n) for start, n, n_values in found if n_values >= least), None)
 
 
-def _leaves_open(separator: str) -> str:
-    """Return the pattern of a line that ends within quotes."""
-    mark = rf"\x{ord(separator):02x}"
-    quoted = '"(?:[^"]|"")*'
-    return rf'^(?:(?:{quoted}")?(?:[^"{mark}][^{mark}]*)?{mark})*{quoted}$'
+def _suspect_lines(text: bytes, mark: bytes, separator: str, width: int) -> tuple[list[int], int]:
+    """Return where lines begin that end within quotes, if all lines up to a lone quote have the separators of a row.
+
+    The second result is the number of all lines that are not empty.
+    """
+    codes = np.frombuffer(text, np.uint8)
+    ends = np.append(np.flatnonzero(codes[:-1] == mark[0]) + 1, len(text))
+    starts = np.append(0, ends[:-1])
+    filled = np.flatnonzero((codes[starts] != ord("\n")) & (codes[starts] != ord("\r")))
+    n_separators, n_quotes = (
+        np.diff(np.searchsorted(np.flatnonzero(codes == ord(one)), ends), prepend=0)[filled] for one in (separator, '"')
+    )
+    is_odd, is_row = n_quotes % 2 == 1, (n_separators == width - 1) | ((n_separators >= width) & (n_quotes > 1))
+    places = np.flatnonzero((n_quotes[:-1] > 0) & (is_odd[:-1] | is_odd[1:] | (n_quotes[1:] == 0)))
+    closing = np.append(np.flatnonzero(is_odd[:-1]), len(filled) - 1)
+    n_others = np.append(0, np.cumsum(~is_row))
+    places = places[n_others[closing[np.searchsorted(closing, places, side="right")] + 1] == n_others[places]]
+
+    own, quoted = rf"\x{ord(separator):02x}", '"(?:[^"]|"")*'
+    leaves_open = rf'^(?:(?:{quoted}")?(?:[^"{own}][^{own}]*)?{own})*{quoted}$'
+    places = places[matching(take(cut_into_words(codes, ends), filled[places]), leaves_open)]
+    places = places[(n_quotes[places + 1] == 0) | (np.arange(len(places)) < COMPARED)]
+    return starts[filled[places]].tolist(), len(filled)
 
 
-def _as_rows(lines: Sequence[str], separator: str, width: int) -> list[list[str]]:
+def _as_rows(lines: Sequence[bytes], separator: str, width: int) -> list[list[str]]:
     """Return the cells of lines that are each read alone; nothing unless all have those of a row."""
     rows = []
-    for line in lines:
+    for line in map(bytes.decode, lines):
         cells = line.split(separator)
         cells = cells if len(cells) == width else cells_of(line, separator)
         if len(cells) != width:
@@ -82,32 +102,28 @@ def _as_rows(lines: Sequence[str], separator: str, width: int) -> list[list[str]
     return rows
 
 
-def _plain_rows(texts: Sequence[bytes], separator: str, width: int) -> Iterator[list[str]]:
-    """Yield the whole rows in some pieces of text."""
-    for text in texts:
-        for line in text.splitlines()[:COMPARED_LINES]:
-            if line.count(b'"') % 2 == 0:
-                yield from _as_rows([line.decode(errors="replace")], separator, width)
+def _known(column: Any) -> _Known:
+    words = [word for word in words_of(column).words.to_pylist() if word not in NO_NUMBER]
+    has_numbers = 2 * sum(map(is_value, words[:COMPARED])) > len(words[:COMPARED])
+    return _Known(set(words), has_numbers, 0 < ROWS_PER_WORD * len(words) <= len(column))
 
 
-def _values_of_rows(rows: list[list[str]], around: Iterator[list[str]]) -> int:
-    """Return how many of the cells between two quotes are like those of their column; 0 if a column lacks its numbers.
+def _values_of_rows(rows: list[list[str]], columns: Sequence[_Known]) -> int:
+    """Return how many of the cells between two quotes are like those of their column.
 
-    A number is like other numbers. A word must occur again.
+    A number is like other numbers, and a word must occur again. The result is 0 if a column of numbers or of few
+    words has mostly other cells.
     """
-    opened = max(place for place, cell in enumerate(rows[0]) if re.match(r'"(?:[^"]|"")*$', cell) or not place)
-    others, n_values = list(around), 0
-    for place in range(len(rows[0])):
-        own = [row[place].strip('"') for row in rows]
-        inner = own[place <= opened : len(own) - (place >= opened)]
-        known = [row[place].strip('"') for row in others] + ([] if place == opened else [own[-(place > opened)]])
-        known, inner = ([cell for cell in cells if cell.strip() not in NO_NUMBER] for cells in (known, inner))
-        if 2 * sum(is_value(cell.strip()) for cell in known) > len(known):
-            n_numbers = sum(is_value(cell.strip()) for cell in inner)
-            if 2 * n_numbers < len(inner):
-                return 0
-            n_values += n_numbers
-        else:
-            counts = Counter(known + inner)
-            n_values += sum(counts[cell] > 1 for cell in inner)
+    opened = max((place for place, cell in enumerate(rows[0]) if re.fullmatch(r'"(?:[^"]|"")*', cell)), default=0)
+    n_values = 0
+    for place, known in enumerate(columns):
+        cells = (row[place].strip('" ') for row in rows[place <= opened : len(rows) - (place >= opened)])
+        inner = Counter(cell for cell in cells if cell not in NO_NUMBER)
+        if known.has_numbers:
+            n_alike = sum(n for cell, n in inner.items() if is_value(cell))
+        else:  # many rows of a sorted table may have their own words
+            n_alike = sum(n for cell, n in inner.items() if cell in known.words or (n > 1 and len(rows) > FEW_LINES))
+        if 2 * n_alike < inner.total() and (known.has_numbers or (known.has_few_words and len(rows) <= FEW_LINES)):
+            return 0
+        n_values += n_alike
     return n_values
