@@ -44,7 +44,6 @@ if TYPE_CHECKING:
 
 
 MAX_PARAMS = 2**31
-FEW_ROWS = 100_000
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)
@@ -128,8 +127,8 @@ class RunSamples(Samples):
         return replace(prepared, shift=scaling.shift, scale=scaling.scale)
 
     def _deviating_test_rows(self, train: WeightedRows) -> NDArray[np.bool_] | None:
-        """Return the test rows of ``model.refit``, unless they are drawn from so many that they change no scale."""
-        return train.is_test if self.config.data.held_out_by or self.split.n_train < FEW_ROWS else None
+        """Return the test rows of ``model.refit``, unless they are random. Others may change the scales notably."""
+        return train.is_test if self.config.data.held_out_by else None
 
     def _scaling(
         self, source: Source, train: WeightedRows, owned: Mapping[int, Rows], n_rows: int, group: Ranks

@@ -53,7 +53,8 @@ class Preparation:
     first_intercept : ndarray of shape (), or None
         With offsets, for methods that only take gradient steps. Their step size follows from the curvature there.
     scored_scales : ndarray or None
-        With ``model.refit``: the scales of the first features without the test rows, relative to those of all rows.
+        With ``model.refit`` and a test by groups or time: the scales of the first features without the test rows,
+        relative to those of all rows.
     deviations : ndarray of shape (n_features,) or None
         Estimates of the standard deviations of the features, unless ``scale`` has them. Only a report uses them.
     covariance : ndarray of shape (), or None

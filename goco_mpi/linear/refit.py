@@ -78,7 +78,7 @@ class HeldOutTest:
     traces : ndarray of shape (n_classes,) or None
         Above 0 for a class that only test rows have: the part of each row that is trained on. See `TRACE`.
     has_own_scales : bool
-        Whether the penalty of the scored fit has `Preparation.scored_scales`.
+        Whether the penalty of the scored fit has `Preparation.scored_scales`. A run of 0.5.0 goes on without them.
     """
 
     ends: tuple[int, ...]
@@ -237,7 +237,7 @@ def _begun(problem: Problem, refit: RefitPlan, plan: PathPlan | None, state: Ref
     share = float((trained + traces * whole).sum())
     if isinstance(fit, PathState) and plan is not None and plan.is_short:
         fit = replace(fit, columns=(yield from measure_columns(penalised)))
-    held_out = replace(held_out, share=share, traces=traces if traces.any() else None, has_own_scales=counts != "yes")
+    held_out = replace(held_out, share=share, traces=traces if traces.any() else None, has_own_scales=True)
     return replace(state, fit=fit, held_out=held_out, is_rough=_may_be_rough(problem, fit, int(ends[-1])))
 
 
