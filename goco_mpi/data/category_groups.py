@@ -39,7 +39,7 @@ def with_groups(
     has_errors: bool,
     is_positive: bool,
     chooses_penalty: bool = False,
-    scores_weak_fit: bool = False,
+    scored_counts: Array | None = None,
 ) -> Preparation:
     """Return the preparation with its categories, and their sizes and groups if its model needs them. Collective.
 
@@ -57,23 +57,27 @@ def with_groups(
         Coefficients that must not be negative cannot be moved, and get no groups.
     chooses_penalty : bool
         A chosen penalty is hardly ever so weak that a search for nested columns pays.
-    scores_weak_fit : bool
-        Whether ``model.refit`` fits the rows without the test with a weak penalty. Any value may lack an outcome there.
+    scored_counts : ndarray, optional
+        With ``model.refit`` and a weak penalty: `Preparation.category_counts` without the test rows.
     """
-    links = [] if is_positive else list(_of_pairs(encoding))
-    looks_for_nested, nested = not (is_positive or chooses_penalty), list[Link]()
-    if prepared.category_counts is not None and looks_for_nested:
-        lacks = lacking(prepared.category_counts, prepared.labels is None)
-        if lacks.any():
-            links += over_parts(lambda parts, ranks: list(_of_nested_columns(encoding, lacks, parts, ranks)))
-    if scores_weak_fit and looks_for_nested:
-        every = np.ones(encoding.n_features, np.bool_)
-        nested = over_parts(lambda parts, ranks: list(_of_nested_columns(encoding, every, _trained(parts), ranks)))
+
+    def links_of(counts: Array | None, chosen: Callable[[Parts], Parts] = dict) -> list[Link]:
+        links = [] if is_positive else list(_of_pairs(encoding))
+        if counts is not None and not (is_positive or chooses_penalty):
+            lacks = lacking(counts, prepared.labels is None)
+            if lacks[encoding.starts[0] :].any():
+                links += over_parts(
+                    lambda parts, ranks: list(_of_nested_columns(encoding, lacks, chosen(parts), ranks))
+                )
+        return links
+
+    links = links_of(prepared.category_counts)
+    of_scored = links if scored_counts is None else links_of(scored_counts, _trained)
     if encoding.categorical:
         are_rows = np.array(True) if unit_weight is None else None
         prepared = replace(prepared, category_starts=np.array(encoding.starts), sizes_are_rows=are_rows)
     fills_bins = encoding.plan.switches.avoids_empty_bins and bool(encoding.bins)
-    if not (links or nested or fills_bins or (has_errors and encoding.categorical)):
+    if not (links or of_scored or fills_bins or (has_errors and encoding.categorical)):
         return prepared
 
     def sizes_of(part: tuple[WeightedRows, Rows]) -> Array:
@@ -90,8 +94,8 @@ def with_groups(
 
     sizes = over_parts(all_sizes)
     groups = _members(links, sizes) if links else None
-    if nested:
-        prepared = replace(prepared, nested_groups=_members(nested, sizes))
+    if of_scored is not links:
+        prepared = replace(prepared, scored_groups=_members(of_scored, sizes))
     bins = _coordinates(encoding) if fills_bins else None
     return replace(prepared, category_groups=groups, category_bins=bins).with_sizes(sizes)
 
@@ -189,7 +193,7 @@ def _blocks(rows: WeightedRows, own: Rows, starts: list[int]) -> Iterator[tuple[
 
 def _members(links: Iterable[Link], sizes: Array) -> NDArray[np.int32]:
     """Return `Preparation.category_groups`. A category without training rows stays a new one, and is in no group."""
-    found, n_groups = [], dict[int, int]()
+    found, n_groups = [np.empty((3, 0), np.int32)], dict[int, int]()
     for place, features, labels in links:
         has_rows = sizes[features] > 0.0
         groups = n_groups.get(place, 0) + np.unique(labels[has_rows], return_inverse=True)[1]

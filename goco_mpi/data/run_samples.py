@@ -94,8 +94,13 @@ class RunSamples(Samples):
         prepared = replace(super().prepare(source, train, test, owned, group), labels=labels)
         strength = self.total_weight * (float(self.objective.strengths[0]) + self.config.model.l1)
         if is_weak := is_unbounded(self.objective, strength, is_table=prepared.encoding is not None):
-            prepared = self._with_lacking_outcomes(prepared, train, owned, group)
+            has_errors = bool(self.config.model.standard_errors)
+            prepared = examined(prepared, self._value_counts(train, owned, group), self.intercept, has_errors)
         if (encoding := _encoding_of(source)) is not None:
+            scored_counts = None
+            if is_weak and self.config.refits and len(encoding.categorical) > 1 and not self.config.chosen_penalty:
+                trained = {shard: without_test(train, rows) for shard, rows in owned.items()}
+                scored_counts = self._value_counts(train, trained, group)[0, :-1]
             prepared = with_groups(
                 prepared,
                 encoding,
@@ -104,7 +109,7 @@ class RunSamples(Samples):
                 has_errors=bool(self.config.model.standard_errors),
                 is_positive=self.config.model.positive,
                 chooses_penalty=bool(self.config.chosen_penalty),
-                scores_weak_fit=is_weak and self.config.refits,
+                scored_counts=scored_counts,
             )
         prepared = replace(prepared, first_intercept=self._first_intercept(train, owned, group))
         if self.config.scales_penalty:
@@ -174,15 +179,11 @@ class RunSamples(Samples):
         found = best_intercept(self.objective, train.targets, weights, train.offsets, total)
         return np.array(float(f"{found:.9g}"))  # the same for any number of ranks
 
-    def _with_lacking_outcomes(
-        self, prepared: Preparation, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks
-    ) -> Preparation:
-        """Return the preparation for values without events. Collective."""
-        model, objective = self.config.model, self.objective
-        n_features = objective.n_features - self.intercept
-        counts = value_counts(objective, replace(train, weights=_is_owned(train.n_rows, owned)), n_features)
-        total = standardize.ordered_sum({group.rank: counts.reshape(-1)}, counts.size, group)
-        return examined(prepared, total.reshape(counts.shape), self.intercept, bool(model.standard_errors))
+    def _value_counts(self, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks) -> Array:
+        """Return the `value_counts` of some rows of all ranks. Collective."""
+        n_features = self.objective.n_features - self.intercept
+        counts = value_counts(self.objective, replace(train, weights=_is_owned(train.n_rows, owned)), n_features)
+        return standardize.ordered_sum({group.rank: counts.reshape(-1)}, counts.size, group).reshape(counts.shape)
 
 
 def _is_owned(n_rows: int, owned: Mapping[int, Rows]) -> Array:

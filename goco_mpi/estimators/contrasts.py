@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import numpy as np
@@ -43,15 +42,30 @@ class Contrasts(NamedTuple):
         The standard error, and the two ends of the interval. A base has zeros, and a contrast without an estimate NaN.
     notices : sequence of str
         About bases with too few rows.
-    base_bins : mapping of str to int
-        Of the `changes`: the bin of the base row for each number whose bins only serve its pairs.
     """
 
     table: Array
     bases: list[int]
     uncertainty: Array | None
     notices: Sequence[str] = ()
-    base_bins: Mapping[str, int] = MappingProxyType({})
+
+
+class Changes(NamedTuple):
+    """The result of `changes`, which begins like `Contrasts`.
+
+    Attributes
+    ----------
+    has_estimate : ndarray of bool, shape (n_features + 1,)
+    base_bins : dict of str to int
+        The bin of the base row for each number whose bins only serve its pairs.
+    """
+
+    table: Array
+    bases: list[int]
+    uncertainty: Array | None
+    notices: Sequence[str]
+    has_estimate: NDArray[np.bool_]
+    base_bins: dict[str, int]
 
 
 def contrasts(model: Any, named: Sequence[str], has_intercept: bool, option: str) -> Contrasts:
@@ -78,11 +92,12 @@ def contrasts(model: Any, named: Sequence[str], has_intercept: bool, option: str
     return _mapped(model, partial(_moved, moves=moves), bases, notices)
 
 
-def changes(model: Any, named: Sequence[str], merits: Array) -> Contrasts:
+def changes(model: Any, named: Sequence[str], merits: Array, is_infinite: NDArray[np.bool_]) -> Changes:
     """Return by how much the outputs of a row with all bases change with each feature. The intercept has its outputs.
 
     Unlike the `contrasts`, these also hold for combinations that training has not seen. A combination has what it adds
     to the changes of its two columns. Without errors, a column has the base with the highest of the ``merits``.
+    ``is_infinite`` marks the coefficients that have no optimum.
 
     Raises
     ------
@@ -92,7 +107,7 @@ def changes(model: Any, named: Sequence[str], merits: Array) -> Contrasts:
     encoding: Encoding | None = getattr(model, "encoding_", None)
     bases, notices = _named_bases(encoding, named, True, "--base") if named else {}, list[str]()
     if encoding is None:
-        return _mapped(model, np.asarray, bases, notices)
+        return _as_changes(np.asarray, _mapped(model, np.asarray, bases, notices), is_infinite, {})
     starts, places = encoding.starts, {column.name: place for place, column in enumerate(encoding.categorical)}
     for name, position in _parts_of_bases(encoding, bases).items():
         if name in places:
@@ -111,8 +126,19 @@ def changes(model: Any, named: Sequence[str], merits: Array) -> Contrasts:
         bases.pop(places[pair.name], None)
         if not pair.n_hashes and (cell := int(pair.positions(*map(positions.get, pair.names)))) >= 0:
             bases[places[pair.name]] = starts[places[pair.name]] + cell
-    found = _mapped(model, partial(_from_base_row, encoding, positions), bases, notices)
-    return found._replace(base_bins={name: position for name, position in positions.items() if name not in places})
+    move = partial(_from_base_row, encoding, positions)
+    base_bins = {name: position for name, position in positions.items() if name not in places}
+    return _as_changes(move, _mapped(model, move, bases, notices), is_infinite, base_bins)
+
+
+def _as_changes(
+    move: Callable[[Array], Array], found: Contrasts, is_infinite: NDArray[np.bool_], base_bins: dict[str, int]
+) -> Changes:
+    """Return the result of `changes`. One that contains an infinite coefficient has no estimate."""
+    if found.uncertainty is not None:
+        return Changes(*found, ~np.isnan(found.uncertainty[:, 0]), base_bins)
+    marks = np.append(is_infinite * np.sqrt(2.0 + np.arange(len(is_infinite))), 0.0)  # different ones do not cancel
+    return Changes(*found, np.abs(move(marks[:, None])[:, 0]) < 1e-9, base_bins)
 
 
 def _parts_of_bases(encoding: Encoding, bases: dict[int, int]) -> dict[str, int]:
@@ -142,7 +168,7 @@ def _mapped(model: Any, move: Callable[[Array], Array], bases: dict[int, int], n
 def columns_of(model: Any, named: Sequence[str]) -> dict[str, NDArray[Any]]:
     """Return the `contrasts` of a model with errors as named columns, which begin with the intercept."""
     has_intercept = bool(model._covariance.sizes[INTERCEPT])
-    table, _, uncertainty, notices, _ = contrasts(model, named, has_intercept, "base")
+    table, _, uncertainty, notices = contrasts(model, named, has_intercept, "base")
     for notice in notices:
         notify(notice)
     names = getattr(model, "feature_names_in_", [f"feature {place}" for place in range(len(table) - 1)])
@@ -161,8 +187,8 @@ def _named_bases(encoding: Encoding | None, named: Sequence[str], has_intercept:
         places = np.searchsorted(starts, features, side="right") - 1
         if len(features) != 1 or not has_intercept or places[0] in found:
             example = "".join(f", such as {one!r}" for one in names[:1])
-            rule = f"needs a model with an intercept, and at most one category of each column{example}"
-            raise InputError(f"{option} {rule}. Got {name!r}.")
+            rule = f"needs {'a model with an intercept, and ' * (not has_intercept)}at most one category of each column"
+            raise InputError(f"{option} {rule}{example}. Got {name!r}.")
         found[int(places[0])] = int(features[0])
     return found
 
@@ -247,10 +273,28 @@ def _moved(table: Array, moves: Sequence[Move]) -> Array:
     return table
 
 
+class _Gap(NamedTuple):
+    """The indicator of a number's gaps, and the positions of its mean and of a gap among its bins."""
+
+    feature: int
+    bins: NDArray[np.intp]
+
+
+def _gaps_in_pairs(encoding: Encoding) -> dict[str, _Gap]:
+    bins = {one.name: one for one in encoding.bins}
+    with_gaps = enumerate((column for column in encoding.numeric if column.has_gaps), len(encoding.numeric))
+    return {
+        column.name: _Gap(feature, bins[column.name].positions(np.array([column.mean, np.nan])))
+        for feature, column in with_gaps
+        if column.name in bins
+    }
+
+
 def _from_base_row(encoding: Encoding, positions: Mapping[str, int], table: Array) -> Array:
     """Return the table of `changes`. The features of a hashed pair have no meaning in it."""
     blocks = np.split(table, encoding.starts)[1:-1]
     columns = dict(zip((column.name for column in encoding.categorical), blocks, strict=True))
+    gaps = _gaps_in_pairs(encoding)
     for pair in encoding.pairs:
         cells, base = columns.pop(pair.name), [positions[name] for name in pair.names]
         known = np.pad(cells, ((0, 1), (0, 0)))  # a new combination has the position -1, and adds nothing
@@ -263,6 +307,12 @@ def _from_base_row(encoding: Encoding, positions: Mapping[str, int], table: Arra
                 change = known[pair.positions(*values)] - level
                 columns[name] += change
                 cells -= 0.0 if pair.n_hashes else change[pair.parts()[side]]
+            elif gap := gaps.get(name):  # its indicator gets the step from the bin of the mean to that of a gap
+                ends = [gap.bins if one == side else base[one] for one in (0, 1)]
+                step = np.diff(known[pair.positions(*ends)], axis=0)[0]
+                table[gap.feature] += step
+                if not pair.n_hashes:
+                    cells[pair.parts()[side] == gap.bins[1]] -= step
     for name, own in columns.items():
         table[INTERCEPT] += own[positions[name]]
         own -= own[positions[name]].copy()

@@ -27,14 +27,14 @@ def nearest_filled(has_rows: NDArray[np.bool_]) -> NDArray[np.intp]:
     return filled[np.searchsorted((filled[:-1] + filled[1:]) / 2, np.arange(len(has_rows)))]
 
 
-def stand_ins(coordinates: NDArray[np.int32], starts: Sequence[int], sizes: Array) -> NDArray[np.intp] | None:
+def nearest_features(coordinates: NDArray[np.int32], starts: Sequence[int], sizes: Array) -> NDArray[np.intp] | None:
     """Return for each feature the one whose coefficient it gets; None if each keeps its own.
 
     Examples
     --------
     A pair of two bins and two words, whose second bin has no rows:
 
-    >>> stand_ins(np.array([[0, 0, 1, 1], [-1, -2, -1, -2]]), [0, 4], np.array([5, 3, 0, 0])).tolist()
+    >>> nearest_features(np.array([[0, 0, 1, 1], [-1, -2, -1, -2]]), [0, 4], np.array([5, 3, 0, 0])).tolist()
     [0, 1, 0, 1]
     """
     found = np.arange(len(sizes))

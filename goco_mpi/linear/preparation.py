@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.linear.empty_bins import stand_ins
+from goco_mpi.linear.empty_bins import nearest_features
 from goco_mpi.linear.inner_columns import Categories, with_effects_outside
 from goco_mpi.linear.without_events import with_usual_values
 
@@ -45,8 +45,8 @@ class Preparation:
         With bins: the two coordinates of each category in `goco_mpi.linear.empty_bins`.
     category_groups : ndarray or None
         For pairs, and for nested columns with such a value: the groups of `goco_mpi.linear.inner_columns`.
-    nested_groups : ndarray or None
-        With ``model.refit`` and a weak penalty: the same for all columns that are nested without the test rows.
+    scored_groups : ndarray or None
+        With ``model.refit`` and a weak penalty: the same without the test rows.
     nearest_bins : ndarray of shape (n_features,), or None
         The feature whose coefficient each one gets. It is another one for a bin without training rows,
         and for its combinations.
@@ -80,13 +80,13 @@ class Preparation:
     category_bins: NDArray[np.int32] | None = None
     sizes_are_rows: NDArray[np.bool_] | None = None
     scored_scales: NDArray[np.float64] | None = None
-    nested_groups: NDArray[np.int32] | None = None
+    scored_groups: NDArray[np.int32] | None = None
 
     def with_sizes(self, sizes: NDArray[np.float64]) -> Preparation:
         """Return the preparation for so many training rows of each category. One without rows is in no group."""
         groups, nearest = self.category_groups, None
         if self.category_bins is not None and self.category_starts is not None:
-            nearest = stand_ins(self.category_bins, self.category_starts.tolist(), sizes)
+            nearest = nearest_features(self.category_bins, self.category_starts.tolist(), sizes)
         groups = None if groups is None else groups[:, sizes[groups[2]] > 0.0]
         return replace(self, category_sizes=sizes, category_groups=groups, nearest_bins=nearest)
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 from dataclasses import replace
 
 import numpy as np
-from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives import Objective
@@ -34,24 +33,11 @@ def scored_params(training: Problem, params: Array) -> Sums[Array]:
     sizes = counts.sum(axis=1)
     if not prepared.sizes_are_rows:
         sizes = np.where(sizes > 0.0, weights / objective.unit_weight, 0.0)
-    lacks: NDArray[np.bool_] = np.zeros((len(sizes), 1), np.bool_)
-    if is_weak and (objective.is_regression or counts.any(axis=0).all()):
-        lacks = lacking(counts, objective.is_regression)
-    groups = _groups(prepared, lacks)
-    prepared = replace(prepared, category_counts=counts if lacks.any() else None, category_groups=groups).with_sizes(
-        sizes
-    )
+    has_all_classes = objective.is_regression or counts.any(axis=0).all()
+    lacks = is_weak and has_all_classes and lacking(counts, objective.is_regression).any()
+    groups = prepared.category_groups if prepared.scored_groups is None else prepared.scored_groups
+    prepared = replace(prepared, category_counts=counts if lacks else None, category_groups=groups).with_sizes(sizes)
     return (yield from agreed(prepared.final_params(params, objective.n_outputs)))
-
-
-def _groups(prepared: Preparation, lacks: NDArray[np.bool_]) -> NDArray[np.int32] | None:
-    """Return the groups of the pairs, and of the nested columns in which a value ``lacks`` an outcome."""
-    groups, nested = prepared.category_groups, prepared.nested_groups
-    if nested is None:
-        return groups
-    places = np.searchsorted(np.asarray(prepared.category_starts), lacks.nonzero()[0], side="right") - 1
-    of_pairs = nested[:, :0] if groups is None else groups[:, np.isin(groups[0], nested[0], invert=True)]
-    return np.hstack([of_pairs, nested[:, np.isin(nested[0], places)]])
 
 
 def _strength(objective: Objective, feature: int) -> float:

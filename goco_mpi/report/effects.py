@@ -105,13 +105,17 @@ class _Table:
 
         is_finite = ~found.lacks_outcome
         merits = self._shares.round(6) + 2.0 * (found.values[first:] != "") + 4.0 * is_finite
-        self._changes = changes(found.model, bases, merits)
-        self._has_estimate = np.append(is_finite, True)
-        if self._changes.uncertainty is not None:
-            self._has_estimate = ~np.isnan(self._changes.uncertainty[:, 0])
+        self._changes = changes(found.model, bases, merits, found.lacks_outcome)
+        self._has_estimate = self._changes.has_estimate
         self._spreads = self._spreads_of(
             np.where(is_finite[:, None], self._saved, self._saved.clip(-INFINITE, INFINITE))
         )
+
+    @property
+    def _shows_effects(self) -> bool:
+        """Whether there are numbers with known deviations, and one target."""
+        has_one_target = self._has_classes or not self._found.outputs
+        return self._found.deviations is not None and self._starts[0] > 0 and has_one_target
 
     @property
     def _shows_spreads(self) -> bool:
@@ -145,8 +149,6 @@ class _Table:
             nested += range(len(rows) + 1, len(rows) + len(own))
             rows += [own[0] | {"spread": _number(column.spread, 3)}, *own[1:]]
         titles = [*self._row(0), *["spread"] * self._shows_spreads]
-        if self._starts[0] == 0 and "effect" in titles:
-            titles.remove("effect")
         drawn = [] if found.deviations is None else self._chosen(MAX_DRAWN)
         return Shown(
             [title.removeprefix(_OUTPUT) for title in titles],
@@ -208,10 +210,10 @@ class _Table:
         if found.ratio_title:
             cells[found.ratio_title] = _ratio(change)
         if self._has_classes:
-            cells["classes"] = "" if feature in self._changes.bases else self._classes(output, other)
+            cells["classes"] = self._classes(output, other) if change else ""
         if uncertainty is not None:
             cells["95 % from"], cells["to"] = map(_ratio if found.ratio_title else _number, uncertainty[feature, 1:])
-        if found.deviations is not None:
+        if self._shows_effects:
             cells["effect"] = _number(change * self._deviations[feature], 3) if self._has_slope(feature) else ""
         is_empty = not self._has_estimate[feature] or (feature == INTERCEPT and uncertainty is None)
         return row | (dict.fromkeys(cells, "") if is_empty else cells)
@@ -260,19 +262,15 @@ class _Table:
     def _notes(self, columns: list[_Column]) -> list[str]:
         found, shown = self._found, [feature for column in columns for feature in column.features]
         notes = []
-        sloped = self._changes.base_bins
-        bases = [self._names[feature] for feature in shown if feature in self._changes.bases]
-        if bases := bases + [self._bin_name(*one) for one in sloped.items()]:
-            notes.append(
-                f"The other categories of their columns are relative to {', '.join(map(printable, bases))}. For "
-                "another base, add --base COLUMN=VALUE."
-            )
+        if bases := [printable(self._names[feature]) for feature in shown if feature in self._changes.bases]:
+            notes.append(f"Categories are relative to {', '.join(bases)}. For another base, add --base COLUMN=VALUE.")
         if any(self._columns[feature] != feature < self._starts[0] for feature in shown):
             notes.append("A missing number is relative to the mean of its column.")
         if self._encoding and self._encoding.pairs:
             notes.append("A column in a pair is shown at the base of the other one. A combination adds to both.")
-        if sloped:
-            notes.append(f"The slope of {', '.join(map(printable, sloped))} holds within each of its bins.")
+        for name, position in self._changes.base_bins.items():
+            base = found.model.encoding_.parts[name].words[position] or "(missing)"
+            notes.append(f"The slope of {printable(name)} holds within each of its bins. Their base is {base}.")
         notes += self._changes.notices
         if self._changes.uncertainty is not None:
             notes += self._about_errors()
@@ -285,7 +283,7 @@ class _Table:
             )
         if found.deviations is None:
             notes.append("Numbers come before categories. A new fit ranks the columns by their contribution.")
-        elif any(map(self._has_slope, shown)):
+        if self._shows_effects:
             notes.append("The effect is the change by one standard deviation of a number.")
         if self._shows_spreads:
             notes.append("The spread ranks the columns. It is the standard deviation of all that one adds to a row.")
@@ -293,10 +291,6 @@ class _Table:
             command = f"goco report {shell_word(found.directory)} --coefficients FILE.csv"
             notes.append(f"For all {found.table.size:,} numbers: {command}")
         return notes
-
-    def _bin_name(self, name: str, position: int) -> str:
-        word = self._found.model.encoding_.parts[name].words[position]
-        return f"{name}={word}" if word else f"{name} is missing"
 
     def _about_errors(self) -> list[str]:
         directory, covariance = self._found.directory, self._found.model._covariance

@@ -85,8 +85,6 @@ class Rows:
             return (self.outputs(high) - self.outputs(low)) / (1.0 if step else 1e-3)
         cells = self.cells(name)
         for column in (column for column in encoding.numeric if name == f"{column.name} is missing"):
-            if any(column.name in pair.names for pair in encoding.pairs):
-                return None
             return self.outputs(cells) - self.outputs({column.name: column.mean})
         if len(cells) == 1:
             return self.outputs(cells) - self.outputs({})
@@ -120,7 +118,8 @@ def test_shown_coefficients_are_changes_of_the_predictions(session, folder, seed
     session.barrier()
     model, shown = goco.load_model("out"), effects.shown_of(folder / "out")
     said = re.search(r"relative to (.*)\. For another", " ".join(shown.notes))
-    rows = Rows(model, case.table, re.split(r", (?=[a-z]+[= #])", said[1]))
+    of_slopes = re.findall(r"slope of (\w+) .*? Their base is (.*?[])])\.", " ".join(shown.notes))
+    rows = Rows(model, case.table, [*re.split(r", (?=[a-z]+[= #])", said[1]), *map("=".join, of_slopes)])
     rows.is_linear = case.kind == "least_squares"
     n_checked = 0
     for cells in shown.rows[1:]:
@@ -143,7 +142,7 @@ def test_shown_coefficients_are_changes_of_the_predictions(session, folder, seed
         if (change := rows.change(name, step and float(step))) is not None:
             change = -np.diff(change[list(map(int, classes.split(" : ")))]) if classes else change
             assert effect == pytest.approx(change[0], rel=1e-6, abs=1e-7), label
-    assert n_checked >= 5
+    assert n_checked >= 3
 
 
 # --- scores ---

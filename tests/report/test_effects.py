@@ -72,3 +72,13 @@ def test_effects_of_standardized_sparse_features_have_their_deviations(tmp_path)
     assert [row[-1] for row in effects.shown_of(tmp_path / "run").rows[1:]] == [
         f"{one:.3g}" for one in [2, 1] * x.std(0)
     ]
+
+
+@pytest.mark.filterwarnings("ignore:Some values lack a class")
+def test_a_change_that_contains_a_combination_without_a_class_has_no_estimate(tmp_path):
+    counts = {("a", "u"): (40, 20), ("a", "v"): (10, 10), ("b", "u"): (9, 0), ("b", "v"): (5, 5), ("c", "u"): (5, 10)}
+    cells = [(*values, label) for values, own in counts.items() for label in (0, 1) for _ in range(own[label])]
+    frame = pd.DataFrame(cells, columns=["job", "home", "y"])
+    rows = table_of(LogisticRegression(C=np.inf, pairs=[("job", "home")]), frame[["job", "home"]], frame.y, tmp_path)
+    assert rows["job=b"]["coefficient"] == rows["job & home=b & v"]["coefficient"] == "no estimate"
+    assert (rows["job=c"]["odds ratio"], rows["home=v"]["odds ratio"]) == ("4", "2")
