@@ -215,7 +215,11 @@ def look_at(config: DataConfig, model: str | None = None) -> FirstLook:
         doubts += _coded_numbers(encoding, config) if encoding else []
         sizes, has_test = (samples.n_samples, samples.n_features, left_out), samples.split is not None
         has_all = not left_out and (samples.labels is not None or samples.n_samples <= N_RANGES * SAMPLED_ROWS)
-        further = has_all, _effects(samples), list(samples.unused_columns.values())
+        notices = [
+            f"column {name!r} is left out, as {reason}. {advice or 'See data.ignore.'}"
+            for name, (reason, advice) in samples.unused_columns.items()
+        ]
+        further = has_all, _effects(samples), notices
         return FirstLook(config, model, labels, *sizes, has_test, encoding, doubts, *further)
 
 

@@ -64,9 +64,9 @@ class Source(ABC):
         For a table, `goco_mpi.linear.preparation.Preparation.encoding`.
     categories : tuple of tuple of str
         For a table, the words of each categorical column.
-    unused_columns : mapping of str to str
+    unused_columns : mapping of str to (str, str)
         For a table, the columns that were left out as identifiers of rows, or as they hold no single values, each with
-        its notice.
+        the reason and perhaps an advice.
     checksum : int or None
         Of all rows, if it is known without reading them.
     cuts : ndarray or None
@@ -95,7 +95,7 @@ class Source(ABC):
     first_feature: int = 1
     stored_encoding: NDArray[np.uint8] | None = None
     categories: tuple[tuple[str, ...], ...] = ()
-    unused_columns: Mapping[str, str] = MappingProxyType({})
+    unused_columns: Mapping[str, tuple[str, str]] = MappingProxyType({})
     checksum: int | None = None
     cuts: NDArray[np.int64] | None = None
     has_weights = has_offsets = False

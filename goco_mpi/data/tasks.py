@@ -132,19 +132,18 @@ class Progress:
 
     def show(self, state: str) -> None:
         """Print the state, unless the last one is recent."""
-        if (
-            self._rank
-            or quiet
-            or (waited_s := time.monotonic() - self._last) < min(PROGRESS_PERIOD_S, TERMINAL_PERIOD_S)
-        ):
+        if self._rank or quiet:
             return
-        if sys.stderr.isatty():
+        is_terminal = sys.stderr.isatty()
+        if time.monotonic() - self._last < (TERMINAL_PERIOD_S if is_terminal else PROGRESS_PERIOD_S):
+            return
+        self._last = time.monotonic()
+        if is_terminal:
             step = self._step if len(self._step) <= 40 else f"{self._step[:12]}...{self._step[-25:]}"  # in one line
             print(f"{_ERASE}goco: {step}: {state}", end="\r", file=sys.stderr, flush=True)
-            self._last, self._is_open = time.monotonic(), True
-        elif waited_s >= PROGRESS_PERIOD_S:
+            self._is_open = True
+        else:
             notify(f"{self._step}: {state}")
-            self._last = time.monotonic()
 
     def close(self) -> None:
         """Remove the line from a terminal."""

@@ -113,10 +113,9 @@ def load_source(
             is_regression=is_regression,
             location=location,
         ) as opened:
-            if opened.unused_columns and readers.root:
-                notify(f"not used as features: {', '.join(map(repr, opened.unused_columns))}.")
-                for text in (text for text in opened.unused_columns.values() if "data.dates" in text):
-                    notify(f"{text} fit takes keys as {{'source': PATH, KEY: VALUE}}.")
+            for name, (reason, advice) in opened.unused_columns.items() if readers.root else ():
+                keys = " fit takes keys as {'source': PATH, KEY: VALUE}." * bool(advice)
+                notify(f"not used as features: {name!r}, as {reason}. {advice}{keys}".strip())
             return load_rows(opened, readers, placement, divide, "separate")
 
     rows = load_on(ranks) if needs_all else load_without_late(ranks, ranks.holders, location, load_on)

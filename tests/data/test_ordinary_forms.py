@@ -93,6 +93,37 @@ def test_rows_between_stray_quotes_do_not_vanish(separator, place, first, last, 
     assert n_rows_read(name, table_rules=6) == N_ROWS - (last - first)
 
 
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("fault", ["words among numbers", "a space", "a short row", "a long row", "a real line break"])
+def test_another_oddity_does_not_hide_stray_quotes(fault):
+    lines, last = films(), 101 if fault == "a real line break" else 2000
+    if fault == "words among numbers":
+        lines = [line if k % 10 < 3 else "unknown" + line[4:] for k, line in enumerate(lines)]
+    lines = with_stray_quotes(lines, 100, last)
+    odd = {"a space": " ", "a short row": "1999\tFilm", "a long row": lines[150] + "\t7"}
+    lines[150] = (odd | {"a real line break": '1999\t"Two\nlines"\tg1\t5'}).get(fault, lines[150])
+    Path("t.csv").write_text("\n".join(lines))
+    with pytest.raises(InputError, match=f"joins {last - 99} rows"):
+        n_rows_read()
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(
+    ("text", "every"),
+    [
+        ("Via Roma, 5\nMilano", 150),
+        ("Via Roma,5\nMilano", 1),
+        ("Paid $1,200\nIt broke", 150),
+        ("On May 3, 2021\nit came", 150),
+    ],
+)
+def test_an_address_or_a_review_beside_one_number_is_one_cell(text, every):
+    titles = [text if k % every == every // 2 else "fine" for k in range(150)]
+    pd.DataFrame({"title": titles, "y": range(150)}).to_csv("t.csv", index=False)
+    with open_source(DataConfig(source="t.csv", target="y"), 0) as source:
+        assert source.n_samples == 150
+
+
 def test_predictions_do_not_lose_rows_between_stray_quotes(goco):
     Path("t.tsv").write_text("\n".join(films()))
     Path("new.tsv").write_text("\n".join(with_stray_quotes(films(), 2000, 2003)))
@@ -177,6 +208,14 @@ def test_an_earlier_experiment_keeps_its_categories_and_learns_the_key(form, cap
     assert "To read its dates, name it in data.dates." in capsys.readouterr().err
 
 
+def test_the_form_of_the_day_settles_times_with_a_zone():
+    cells = [f"0{1 + k % 9}/01/2023 10:{k:02} CET" for k in range(60)]
+    with pytest.raises(InputError, match=r"Set data\.date_format = '%d/%m/%Y'"):
+        features(cells, loose_forms=True)
+    found, _ = features(cells, loose_forms=True, date_format="%d/%m/%Y")
+    assert found[1] == pytest.approx(in_days([datetime.datetime(2023, 1, 2, 10, 1, tzinfo=BERLIN)])[0], abs=1e-9)
+
+
 def test_a_time_that_does_not_exist_is_refused():
     cells = [f"{time:%m/%d/%Y %H:%M}" for time in times()]
     for wrong in ("01/20/2023 13:00 PM", "01/20/2023 25:00", "01/20/2023 10:00 XYZ", "01/20/2023 10:00 Mars/Olympus"):
@@ -212,6 +251,7 @@ SIGNED = {
     "dollars": lambda one: f"{'-' * (one < 0)}${abs(one):,.2f}",
     "dollars before the minus": lambda one: f"US$ {one:,.2f}",
     "accounts": lambda one: f"(£{-one:,.2f})" if one < 0 else f"£{one:,.2f}",
+    "accounts of a spreadsheet": lambda one: f"$({-one:,.2f})" if one < 0 else f"$ {one:,.2f}",
     "euros": lambda one: with_commas(f"{one:,.2f}\N{NO-BREAK SPACE}€"),
 }
 
@@ -242,6 +282,12 @@ def test_a_few_amounts_stay_categories_unless_they_are_named(capsys):
     assert features(["5%", "10%", "0"] * 50, loose_forms=True)[1].words == ("0", "10%", "5%")
     assert "name it in data.numbers" in capsys.readouterr().err
     assert features(["5%", "10%", "0"] * 50, numbers=("x",))[0][:3].tolist() == [5.0, 10.0, 0.0]
+
+
+def test_money_with_three_decimals_gets_a_notice(capsys):
+    pd.DataFrame({"x": [f"${k},484" for k in range(1, 40)], "y": "0,51"}).to_csv("t.csv", sep=";", index=False)
+    with open_source(DataConfig(source="t.csv", target="y", loose_forms=True), 0):
+        assert "is read as 1.484. Set data.decimal" in capsys.readouterr().err
 
 
 def test_init_gives_the_model_of_the_plain_table_for_scores_and_exports(goco):

@@ -26,7 +26,7 @@ def sign_of(words: Any) -> str:
     >>> sign_of(texts(["-$5", "$1,200.00", "free"])), sign_of(texts(["5 %"])), sign_of(texts(["5", "6", "7%"]))
     ('$', '%', '')
     """
-    pattern = rf"^\(?{_MINUS}(?P<before>{_SIGN})?{_SPACE}{_MINUS}{_DIGITS}{_SPACE}(?P<after>{_SIGN})?\)?$"
+    pattern = rf"^\(?{_MINUS}(?P<before>{_SIGN})?{_SPACE}\(?{_MINUS}{_DIGITS}{_SPACE}(?P<after>{_SIGN})?\)?$"
     if not len(words) or matching(words, r"[^-+\d.,A-Za-z _/:]").mean() <= 0.5:  # classes of Unicode take long
         return ""
     signs = [one["before"] + one["after"] for one in pc.extract_regex(words, pattern).to_pylist() if one]
@@ -38,8 +38,8 @@ def replacements(sign: str) -> dict[str, str]:
     """Return the patterns that remove a sign, in their order. Accountants put a negative amount in brackets."""
     own = re.escape(sign)
     return {
-        rf"^\((.*{own}.*)\)$": r"-\1",
-        rf"^({_MINUS})(?:{own}{_SPACE}(.+)|(.+?){_SPACE}{own})$": r"\1\2\3",
+        rf"^(\(?{_MINUS})(?:{own}{_SPACE}(.+)|(.+?){_SPACE}{own}(\)?))$": r"\1\2\3\4",
+        r"^\((.*)\)$": r"-\1",
     }
 
 

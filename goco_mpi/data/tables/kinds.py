@@ -50,7 +50,7 @@ _USUAL_FORMS = tuple(day + time for day in _DAYS for time in _TIMES)
 """The only forms beside ISO 8601 in a target, and under the first rules."""
 _ALL_FORMS = tuple(day + time for day in _DAYS + _RARE_DAYS for time in _TIMES + _RARE_TIMES)
 _LIKE_DATE = r"^(\d+[-/ ]\w+[-/ ]\d\d|\d\d+\.\d\d\.\d\d|\d+\.\d+\.\d{4}|\w+ \d+, \d{4}|\d\d?[A-Za-z]{3}\d\d)"
-_LIKE_TIME = r"(^|\s)(\d{1,4}[-/.]\w{1,3}[-/.]\d{2,4}|\d\d?:\d\d)|[A-Za-z]{3}.* (19|20)\d\d\b"
+_LIKE_TIME = r"(^|\s)(\d\d?|\d{4})[-/.](\d\d?|[A-Za-z]{3})[-/.]\d{2,4}|[A-Za-z]{3}.* (19|20)\d\d\b"
 _LIKE_MONTH = r"^((19|20)\d\d[-/]\d\d|(\d\d/|[A-Za-z]+[- ])(19|20)\d\d)$"
 _LIKE_NUMBER = r"^[-+(]?\p{Sc}? ?\p{Nd}[\p{Nd}.,]*( ?[%\p{Sc}]|[-)]| [\pL°/]{1,4})?$"
 SERIAL = re.compile(r"(?i:(.*[_ .])?(no|nr|number|key)\.?)|.*[a-z](No|Nr|Number|Key)|.*#")
@@ -241,6 +241,8 @@ def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Ver
     forms = [given] if given and rules.fixed else _date_formats(words, rules)
     if rules.is_loose and not (given or rules.is_target or (forms and _n_dates(words, forms[0]) == len(words))):
         forms = [next((form for form in forms if day_of(form) == day), day) for day in _day_formats(words)] or forms
+    if rules.is_loose and given and not forms and 2 * _n_dates(words, given, any_time=True) > len(words):
+        forms = [given]
     if not forms:
         return None
     form = forms[0]

@@ -24,8 +24,11 @@ COMPARED = 200
 """The most lines of a cell, cells of two lines, and words of a column that are examined."""
 FEW_LINES, ROWS_PER_WORD = 10, 20
 """So few lines must have the known words of a column in which each has so many rows."""
+LINES_PER_FAULT = 4
+"""One of so many lines between stray quotes may be no row."""
 AMONG_BREAKS = 4
-"""Values that a cell must share with rows if the text has real line breaks in cells. Fewer may match by chance."""
+"""Values that a cell must share with rows if other cells have line breaks, too. In prose, fewer match by chance."""
+IN_PROSE = ",; "
 
 
 class _Known(NamedTuple):
@@ -51,22 +54,22 @@ def first_joined(
         return None
     starts, n_filled = _suspect_lines(text, mark, separator, width)
     known = functools.cache(lambda: list(map(_known, columns())))
-    found, n_joined, stop = [], 0, 0
+    stop = 0
     for start in starts:
         if start < stop or within_quotes(text, stop, start, separator.encode()):
             continue
         stop = line_end(text, start, start, separator.encode()) or len(text)
         lines = list(filter(None, text[start:stop].splitlines()))
+        has_other_breaks = n_filled > n_rows + len(lines) - 1
+        least = AMONG_BREAKS if has_other_breaks and separator in IN_PROSE else 1
         rows = _as_rows([*lines[:-1][:COMPARED], lines[-1]], separator, width)
-        if rows and (n_values := _values_of_rows(rows, known())):
-            found.append((start, len(lines), n_values))
-            n_joined += len(lines) - 1
-    least = AMONG_BREAKS if n_filled > n_rows + n_joined else 1
-    return next(((start, n) for start, n, n_values in found if n_values >= least), None)
+        if rows and _values_of_rows(rows, known(), separator) >= max(least, len(rows) // 2):
+            return start, len(lines)
+    return None
 
 
 def _suspect_lines(text: bytes, mark: bytes, separator: str, width: int) -> tuple[list[int], int]:
-    """Return where lines begin that end within quotes, if all lines up to a lone quote have the separators of a row.
+    """Return where lines begin that end within quotes, if most lines up to a lone quote have the separators of a row.
 
     The second result is the number of all lines that are not empty.
     """
@@ -81,7 +84,8 @@ def _suspect_lines(text: bytes, mark: bytes, separator: str, width: int) -> tupl
     places = np.flatnonzero((n_quotes[:-1] > 0) & (is_odd[:-1] | is_odd[1:] | (n_quotes[1:] == 0)))
     closing = np.append(np.flatnonzero(is_odd[:-1]), len(filled) - 1)
     n_others = np.append(0, np.cumsum(~is_row))
-    places = places[n_others[closing[np.searchsorted(closing, places, side="right")] + 1] == n_others[places]]
+    stops = closing[np.searchsorted(closing, places, side="right")] + 1
+    places = places[n_others[stops] - n_others[places] <= (stops - places) // LINES_PER_FAULT]
 
     own, quoted = rf"\x{ord(separator):02x}", '"(?:[^"]|"")*'
     leaves_open = rf'^(?:(?:{quoted}")?(?:[^"{own}][^{own}]*)?{own})*{quoted}$'
@@ -91,15 +95,13 @@ def _suspect_lines(text: bytes, mark: bytes, separator: str, width: int) -> tupl
 
 
 def _as_rows(lines: Sequence[bytes], separator: str, width: int) -> list[list[str]]:
-    """Return the cells of lines that are each read alone; nothing unless all have those of a row."""
-    rows = []
-    for line in map(bytes.decode, lines):
-        cells = line.split(separator)
-        cells = cells if len(cells) == width else cells_of(line, separator)
-        if len(cells) != width:
-            return []
-        rows.append(cells)
-    return rows
+    """Return the cells of those lines that are rows if each is read alone; nothing if too many are not."""
+    plain = ((line, line.split(separator)) for line in map(bytes.decode, lines))
+    cells = [own if len(own) == width else cells_of(line, separator) for line, own in plain]
+    rows = [own for own in cells if len(own) == width]
+    has_both_ends = len(cells[0]) == len(cells[-1]) == width
+    has_enough = len(cells) - len(rows) <= len(cells) // LINES_PER_FAULT
+    return rows if has_enough and (has_both_ends or len(rows) > FEW_LINES) else []
 
 
 def _known(column: Any) -> _Known:
@@ -108,22 +110,33 @@ def _known(column: Any) -> _Known:
     return _Known(set(words), has_numbers, 0 < ROWS_PER_WORD * len(words) <= len(column))
 
 
-def _values_of_rows(rows: list[list[str]], columns: Sequence[_Known]) -> int:
+def _values_of_rows(rows: list[list[str]], columns: Sequence[_Known], separator: str) -> int:
     """Return how many of the cells between two quotes are like those of their column.
 
-    A number is like other numbers, and a word must occur again. The result is 0 if a column of numbers or of few
-    words has mostly other cells.
+    A number is like other numbers, and a word must occur again. Few lines give 0 if a column of numbers or of few
+    words has mostly other cells, or if they have the commas of prose.
     """
     opened = max((place for place, cell in enumerate(rows[0]) if re.fullmatch(r'"(?:[^"]|"")*', cell)), default=0)
-    n_values = 0
+    are_few, n_values = len(rows) <= FEW_LINES, 0
+    if are_few and separator in IN_PROSE and _is_prose(rows):
+        return 0
     for place, known in enumerate(columns):
         cells = (row[place].strip('" ') for row in rows[place <= opened : len(rows) - (place >= opened)])
         inner = Counter(cell for cell in cells if cell not in NO_NUMBER)
-        if known.has_numbers:
-            n_alike = sum(n for cell, n in inner.items() if is_value(cell))
-        else:  # many rows of a sorted table may have their own words
-            n_alike = sum(n for cell, n in inner.items() if cell in known.words or (n > 1 and len(rows) > FEW_LINES))
-        if 2 * n_alike < inner.total() and (known.has_numbers or (known.has_few_words and len(rows) <= FEW_LINES)):
+        n_alike = sum(
+            n  # many rows of a sorted table may have their own words
+            for cell, n in inner.items()
+            if cell in known.words or (known.has_numbers and is_value(cell)) or (n > 1 and not are_few)
+        )
+        if are_few and 2 * n_alike < inner.total() and (known.has_numbers or known.has_few_words):
             return 0
         n_values += n_alike
     return n_values
+
+
+def _is_prose(rows: list[list[str]]) -> bool:
+    """Return whether the only separator in a cell divides thousands, or half of all have a space that the rest lack."""
+    behind = [cell for row in rows for cell in row[1:]]
+    if len(behind) == 2 and re.fullmatch(r'".*\d,\d{3}(\.\d+)?', ",".join(rows[0])):
+        return True
+    return len(behind) / 2 <= sum(cell.startswith(" ") for cell in behind) < len(behind)

@@ -23,7 +23,7 @@ from goco_mpi.config.data_keys import BINS_OF_PAIR
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import cells, kinds
-from goco_mpi.data.tables.amounts import sign_of
+from goco_mpi.data.tables.amounts import PERCENT, sign_of
 from goco_mpi.data.tables.arrays import of_numpy, texts, whole
 from goco_mpi.data.tables.columns import IDENTIFIER, Column, Names, Plan, choose, listed, marks_by_column, similar
 from goco_mpi.data.tables.derived import EachBlock, derived_of, with_derived
@@ -255,10 +255,11 @@ class Reading:
 
     def _decide(self, changed: Container[str]) -> None:
         config, evidence = self._config, self._evidence
-        self._vote = vote = kinds.vote(
-            {name: one for name in self.voters if (one := evidence.get(name)) and one.n_rows},
-            set(self.used).difference(self._strict),
-        )
+        voters = {name: one for name in self.voters if (one := evidence.get(name)) and one.n_rows}
+        amounts = {
+            name for name in set(self.used).difference(self._strict) & voters.keys() if self._may_be_amount(name)
+        }
+        self._vote = vote = kinds.vote(voters, amounts)
         decimal = config.decimal or (vote.mark(".") if vote.has_commas else ".")
         kept = self._verdicts if decimal == self.plan.decimal else {}
         self._verdicts = {
@@ -294,6 +295,11 @@ class Reading:
             **roles,
         )
         self._columns = {column.name: column for column in self.plan.columns()}
+
+    def _may_be_amount(self, name: str) -> bool:
+        """Return whether a column would be read as numbers if its cells had a sign."""
+        is_number = name in self._fixed or name in self._roles.values()
+        return is_number or self._evidence[name].words.n_different() > kinds.MAX_CODES
 
     def _role(self, name: str) -> Column:
         """Return a column of weights, offsets or exposures."""
@@ -339,16 +345,20 @@ class Reading:
         is_dropping = self._identifiers == "drop" or (self._identifiers != "keep" and not has_only_numbers)
         return unused if is_dropping and len(unused) < len(features) else []
 
-    def left_out(self) -> dict[str, str]:
-        """Return the notice about each of the `unused` columns."""
+    def left_out(self) -> dict[str, tuple[str, str]]:
+        """Return for each of the `unused` columns the reason, and the keys that would read it, if there are any."""
         found = {}
         for name in self.unused:
-            words, advice = self._evidence[name].words.read()[0], "See data.ignore."
-            reason = "it identifies rows" if name in self._identifying else f"it holds no single values, but {_OTHER}"
-            if name in self._identifying and name not in self._named:
-                reason = f"nearly all its values differ, such as {words[0].as_py()[:60]!r}"
-                advice = kinds.date_advice(words) or advice
-            found[name] = f"column {name!r} is left out, as {reason}. {advice}"
+            words = self._evidence[name].words.read()[0]
+            if name not in self._identifying:
+                found[name] = f"it has {_OTHER}", ""
+            elif name in self._named:
+                found[name] = "it identifies rows", ""
+            else:
+                found[name] = (
+                    f"nearly all its values differ, such as {words[0].as_py()[:60]!r}",
+                    kinds.date_advice(words),
+                )
         return found
 
     @property
@@ -519,6 +529,7 @@ class Reading:
         for name, words in vote.unclear.items():
             if name in self._columns and self._columns[name].kind == "number":
                 is_guess = self.has_semicolons and not (vote.n_points or vote.n_commas)
+                is_guess |= self._columns[name].sign not in ("", PERCENT)  # money hardly has three decimals
                 if words := [word for word in words if is_guess or decimal not in word]:
                     value = cells.read_numbers(texts(words[:1]), decimal)[0]
                     doubt = f"does not show its decimal mark, and {words[0]!r} is read as {value:g}"
