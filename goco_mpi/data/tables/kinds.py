@@ -50,7 +50,10 @@ _USUAL_FORMS = tuple(day + time for day in _DAYS for time in _TIMES)
 """The only forms beside ISO 8601 in a target, and under the first rules."""
 _ALL_FORMS = tuple(day + time for day in _DAYS + _RARE_DAYS for time in _TIMES + _RARE_TIMES)
 _LIKE_DATE = r"^(\d+[-/ ]\w+[-/ ]\d\d|\d\d+\.\d\d\.\d\d|\d+\.\d+\.\d{4}|\w+ \d+, \d{4}|\d\d?[A-Za-z]{3}\d\d)"
-_LIKE_TIME = r"(^|\s)(\d\d?|\d{4})[-/.](\d\d?|[A-Za-z]{3})[-/.]\d{2,4}|[A-Za-z]{3}.* (19|20)\d\d\b"
+_LIKE_TIME = (
+    r"(^|\s)(\d\d?|\d{4})[-/.](\d\d?|[A-Za-z]{3})[-/.]\d{2,4}"
+    r"|\b(Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec).* (19|20)\d\d\b"
+)
 _LIKE_MONTH = r"^((19|20)\d\d[-/]\d\d|(\d\d/|[A-Za-z]+[- ])(19|20)\d\d)$"
 _LIKE_NUMBER = r"^[-+(]?\p{Sc}? ?\p{Nd}[\p{Nd}.,]*( ?[%\p{Sc}]|[-)]| [\pL°/]{1,4})?$"
 SERIAL = re.compile(r"(?i:(.*[_ .])?(no|nr|number|key)\.?)|.*[a-z](No|Nr|Number|Key)|.*#")
