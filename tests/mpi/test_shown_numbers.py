@@ -239,3 +239,9 @@ def test_the_loss_of_a_fold_is_that_of_a_model_without_its_rows(session, seed):
         right.append(scores["log_loss"] if "log_loss" in scores else scores["deviance"] / 2)
     found = [fold[0][1] for fold in path["losses"]]
     assert sorted(found) == approx(case, sorted(right)), case[:4]
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("seed", [10, 101], ids=["nested only without the test rows", "an empty bin in a pair"])
+def test_rare_cases_have_the_right_test_score(session, folder, seed):
+    test_the_test_score_is_that_of_a_model_without_the_test_rows(session, folder, seed)

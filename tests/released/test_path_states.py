@@ -75,7 +75,7 @@ def test_stored_search_with_bins_replays_and_keeps_the_scores_of_its_folds(tmp_p
     monkeypatch.chdir(tmp_path)
     unpack(ARCHIVE.with_name(f"files-solver-{solver}.tar.xz"), tmp_path)
     finished = read_run(tmp_path / "finished")
-    assert replay(finished).agrees
+    assert replay(finished).agrees and replay(read_run(tmp_path / "stopped")).agrees
     resumed, new = (train(WITH_BINS, out=out, resume=True).path["losses"] for out in ("stopped", "new"))
     assert resumed_in(tmp_path / "stopped") > 0 and replay(read_run(tmp_path / "stopped")).agrees
     stored = finished.run["result"]["path"]["losses"]

@@ -2,10 +2,8 @@
 
     mpiexec -n 1 python tests/released/write_scored_folds.py tests/released/files-solver-N.tar.xz
 
-N is its ``SOLVER_VERSION``. The archive has the ``finished`` run, and the checkpoints of one ``stopped`` in its search.
+N is its ``SOLVER_VERSION``. The archive has the ``finished`` run, and one that was ``stopped`` in its search.
 """
-
-import shutil
 
 import numpy as np
 import pandas as pd
@@ -27,5 +25,4 @@ if __name__ == "__main__":
         table = pd.DataFrame({"day": day, "shop": rng.choice(["a", "b", "c"], 240), "x": rng.normal(size=240).round(2)})
         table.assign(y=(day / 40 + table.x + rng.normal(size=240)).round(2)).to_csv("t.csv", index=False)
         goco_mpi.train(EXPERIMENT, out="finished")
-        print(goco_mpi.train(EXPERIMENT | {"rounds": ROUNDS}, out="stopped").path)
-        shutil.rmtree("stopped")
+        goco_mpi.train(EXPERIMENT | {"rounds": ROUNDS}, out="stopped")
