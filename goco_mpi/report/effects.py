@@ -28,6 +28,8 @@ MAX_SIDE_BY_SIDE = 6
 """Classes that get a column each in the table."""
 INFINITE = 5.0
 """The size with which a coefficient without an optimum counts in a spread. Its own depends on the solver's end."""
+UNSAMPLED = 1e-150
+"""Keeps a coefficient in the order if the sample for the deviations has missed its feature."""
 LARGE_DISPERSION = 1.5
 """Dispersion of counts from which a report doubts classical errors. The true ones are then over a fifth larger."""
 
@@ -166,6 +168,7 @@ class _Table:
         table, bases, first = self._changes.table[:-1], set(self._changes.bases), int(self._found.has_intercept)
         ends = dict(zip(self._starts, self._starts[1:], strict=False))
         is_all, ranks = len(table) <= limit + len(bases), self._spreads.copy()
+        ranks += UNSAMPLED * np.bincount(self._columns, np.abs(self._saved).max(axis=1), len(ranks))
         if self._found.deviations is None:  # numbers first
             ranks[: self._starts[0]] += ranks.max() * (ranks[: self._starts[0]] > 0.0)
         order = _largest(ranks, limit)
@@ -180,7 +183,7 @@ class _Table:
                 features = features[:0]
             elif start in ends and not is_all:
                 sizes = np.square(table[features]).mean(axis=1) * self._has_estimate[features]
-                largest = start + np.array(_largest(sizes * (self._shares[features] + 1e-150), most), np.intp)
+                largest = start + np.array(_largest(sizes * (self._shares[features] + UNSAMPLED), most), np.intp)
                 features = np.union1d(largest, [base for base in bases if self._columns[base] == start])
             name, n_values = self._found.columns[first + start], ends.get(start, start) - start
             chosen.append(_Column(name, self._spreads[start], n_values, features.astype(np.intp).tolist()))

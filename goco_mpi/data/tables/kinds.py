@@ -257,7 +257,8 @@ def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Ver
             f"has dates such as {words[int(is_date.argmax())].as_py()!r}, in which the day or the month may come first"
         )
         return Verdict(column, doubt, f"Set data.date_format = {forms[0]!r} or {forms[1]!r}.", is_refused=True)
-    may_be_categories = not is_sure and form in _MONTHS + _RARE_DAYS and not cells.has_character(words, ":")
+    has_times = rules.is_loose and cells.has_character(words, ":")
+    may_be_categories = not (is_sure or has_times) and form in _MONTHS + _RARE_DAYS
     if not is_sure and len(others) > (0 if may_be_categories else MAX_MISTAKES):
         doubt = f"is read as categories, as {words[int(others[0])].as_py()[:60]!r} is not a date in the form {form}"
         return Verdict(Column(name, "category"), doubt, date_advice(words))
