@@ -99,9 +99,9 @@ def _as_rows(lines: Sequence[bytes], separator: str, width: int) -> list[list[st
     plain = ((line, line.split(separator)) for line in map(bytes.decode, lines))
     cells = [own if len(own) == width else cells_of(line, separator) for line, own in plain]
     rows = [own for own in cells if len(own) == width]
-    has_both_ends = len(cells[0]) == len(cells[-1]) == width
-    has_enough = len(cells) - len(rows) <= len(cells) // LINES_PER_FAULT
-    return rows if has_enough and (has_both_ends or len(rows) > FEW_LINES) else []
+    of_ends = (width, width + 1) if len(rows) > FEW_LINES else (width,)  # a cell that holds a table has other ends
+    has_both_ends = len(cells[0]) in of_ends and len(cells[-1]) in of_ends
+    return rows if has_both_ends and len(cells) - len(rows) <= len(cells) // LINES_PER_FAULT else []
 
 
 def _known(column: Any) -> _Known:
