@@ -1,5 +1,7 @@
 """The stored states of paths go on to the choice and the model of scikit-learn."""
 
+from unittest import mock
+
 import numpy as np
 import pytest
 from released_files import unpack
@@ -23,6 +25,7 @@ from write_path_states import (
 from write_scored_folds import EXPERIMENT as WITH_BINS
 
 from goco_mpi import load_model, train
+from goco_mpi.linear import scored_model
 from goco_mpi.linear.paths.folds import SpreadFolds
 from goco_mpi.record import fit_directory
 from goco_mpi.record.run_directory import read_run
@@ -75,7 +78,8 @@ def test_stored_search_with_bins_replays_and_keeps_the_scores_of_its_folds(tmp_p
     monkeypatch.chdir(tmp_path)
     unpack(ARCHIVE.with_name(f"files-solver-{solver}.tar.xz"), tmp_path)
     finished = read_run(tmp_path / "finished")
-    assert replay(finished).agrees and replay(read_run(tmp_path / "stopped")).agrees
+    with mock.patch.object(scored_model, "_rows_of_categories", wraps=scored_model._rows_of_categories) as counted:
+        assert replay(finished).agrees and counted.called == (solver == 6)
     resumed, new = (train(WITH_BINS, out=out, resume=True).path["losses"] for out in ("stopped", "new"))
     assert resumed_in(tmp_path / "stopped") > 0 and replay(read_run(tmp_path / "stopped")).agrees
     stored = finished.run["result"]["path"]["losses"]
