@@ -17,7 +17,7 @@ from drawn_tables import POWERS, STRENGTHS, drawn, fitted, model_keys, total_wei
 
 import goco_mpi as goco
 from goco_mpi.cli.main import main
-from goco_mpi.data import readers
+from goco_mpi.data import category_groups, readers
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.report import effects
 
@@ -168,10 +168,8 @@ def with_keys(seed):
     return case._replace(table=table, data=data, penalty=penalty), str(rng.choice(["time", "groups"]))
 
 
-def approx(case, score):
-    """Return a score with four digits. Where coefficients have no optimum, new values depend on the solver's end."""
-    is_open = case.penalty in ("none", "weak") and case.kind not in ("least_squares", "gamma") and case.data["pairs"]
-    return pytest.approx(score, rel=0.01 if is_open else 1e-4, abs=1e-4)
+def approx(score):
+    return pytest.approx(score, rel=1e-4, abs=1e-4)
 
 
 def scores_of_new_model(session, case, trained, scored, keys):
@@ -202,21 +200,20 @@ def test_the_test_score_is_that_of_a_model_without_the_test_rows(session, folder
         keys["l2"] = result.path["chosen"] / share
     right = scores_of_new_model(session, case, sizes.index.drop(tested), [tested], keys)
     score = next(right[name] for name in ("accuracy", "r2", "d2") if name in right)
-    assert record["test_score"] == approx(case, score), case[:4]
+    assert record["test_score"] == approx(score), case[:4]
     if "log_loss" in right:
-        assert record["test_log_loss"]["model"] == approx(case, right["log_loss"]), case[:4]
+        assert record["test_log_loss"]["model"] == approx(right["log_loss"]), case[:4]
 
 
 @pytest.mark.variants(8)
 @SEEDS
-def test_the_loss_of_a_fold_is_that_of_a_model_without_its_rows(session, seed):
+def test_the_loss_of_a_fold_is_that_of_a_model_without_its_rows(session, monkeypatch, seed):
     case, by = with_keys(seed)
     case = case._replace(entry=case.entry.removeprefix("scaled "))  # all folds have the scales of all rows
     session.from_root(lambda: write(case.table, case.data["source"]))
     folds = [([0], [1]), ([0, 1], [2])] if by == "time" else [([1, 2], [0]), ([0, 2], [1]), ([0, 1], [2])]
-    # A path does not look for nested columns, which only matter beside a weak penalty.
-    strength = STRENGTHS.get(case.penalty) or 1e-4
-    strength = max(strength, 1e-3 if "region" in case.table else 1e-5)
+    monkeypatch.setattr(category_groups, "_of_nested_columns", lambda *given: ())  # a path does not look for them
+    strength = max(STRENGTHS.get(case.penalty) or 1e-4, 1e-5)
     ratio, keys = 0.5 * (case.penalty == "both"), model_keys(case._replace(penalty="none")) | {"scaled_penalty": False}
     options, is_beside_sum = {"cv": len(folds), "tol": 1e-9}, case.entry != "run" and case.kind not in POWERS
     if case.entry == "run":
@@ -238,7 +235,7 @@ def test_the_loss_of_a_fold_is_that_of_a_model_without_its_rows(session, seed):
         )
         right.append(scores["log_loss"] if "log_loss" in scores else scores["deviance"] / 2)
     found = [fold[0][1] for fold in path["losses"]]
-    assert sorted(found) == approx(case, sorted(right)), case[:4]
+    assert sorted(found) == approx(sorted(right)), case[:4]
 
 
 @pytest.mark.variants("all")
