@@ -1,7 +1,8 @@
 """The model that a test or a fold scores: the one that a run would save if it had only the training rows of that fit.
 
 A solver leaves 0 for a bin without rows, and spreads an effect over a pair and its columns. `Preparation.final_table`
-mends that from the rows of each category. So these rows are counted again, without those that are held out.
+mends that from the rows of each category. So these rows are counted again, without those that are held out. Only a
+test has the groups of nested columns; a fold lacks them.
 """
 
 from __future__ import annotations
