@@ -18,7 +18,7 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.config.schema import replace as replace_keys
 from goco_mpi.core.methods import method_class
 from goco_mpi.data import labels, standardize
-from goco_mpi.data.category_groups import with_groups, without_test
+from goco_mpi.data.category_groups import with_groups
 from goco_mpi.data.labels import Labels
 from goco_mpi.data.lacking_outcomes import examined
 from goco_mpi.data.number_scales import number_scales
@@ -93,14 +93,10 @@ class RunSamples(Samples):
             labels = source.words[labels.astype(np.intp)]
         prepared = replace(super().prepare(source, train, test, owned, group), labels=labels)
         strength = self.total_weight * (float(self.objective.strengths[0]) + self.config.model.l1)
-        if is_weak := is_unbounded(self.objective, strength, is_table=prepared.encoding is not None):
+        if is_unbounded(self.objective, strength, is_table=prepared.encoding is not None):
             has_errors = bool(self.config.model.standard_errors)
             prepared = examined(prepared, self._value_counts(train, owned, group), self.intercept, has_errors)
         if (encoding := _encoding_of(source)) is not None:
-            scored_counts = None
-            if is_weak and self.config.refits and len(encoding.categorical) > 1 and not self.config.chosen_penalty:
-                trained = {shard: without_test(train, rows) for shard, rows in owned.items()}
-                scored_counts = self._value_counts(train, trained, group)[0, :-1]
             prepared = with_groups(
                 prepared,
                 encoding,
@@ -109,7 +105,6 @@ class RunSamples(Samples):
                 has_errors=bool(self.config.model.standard_errors),
                 is_positive=self.config.model.positive,
                 chooses_penalty=bool(self.config.chosen_penalty),
-                scored_counts=scored_counts,
             )
         prepared = replace(prepared, first_intercept=self._first_intercept(train, owned, group))
         if self.config.scales_penalty:
@@ -122,8 +117,8 @@ class RunSamples(Samples):
         if not is_scaled:
             return prepared
         scaling = self._scaling(source, train, owned, self.split.n_train, group)
-        if self._deviating_test_rows(train) is not None:
-            trained = {shard: without_test(train, rows) for shard, rows in owned.items()}
+        if (is_test := self._deviating_test_rows(train)) is not None:
+            trained = {shard: np.r_[rows][~is_test[rows]] for shard, rows in owned.items()}
             n_trained = sum(group.gather(sum(map(count, trained.values()))))
             of_scored = self._scaling(source, train, trained, n_trained, group).scale
             prepared = replace(prepared, scored_scales=of_scored / scaling.scale)

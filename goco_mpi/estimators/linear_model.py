@@ -156,17 +156,15 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
             scales = deviations(data)
             losses = [replace(loss, scales=scales) for loss in losses]
         intercept, plain = bool(self.fit_intercept), preparation_of(self, data)
-        prepared = plain if plain.encoding is None else with_categories(plain, self, data, losses[0])
+        prepared = plain
+        if plain.encoding is not None:
+            prepared = with_categories(with_lacking_outcomes(plain, self, data, losses[0]), self, data, losses[0])
+        data = replace(data, preparation=prepared)
         try:
-            found = self._solve(replace(data, preparation=prepared), losses, **options)
+            found = self._solve(data, losses, **options)
         except MemoryError as failure:
             raise out_of_memory(failure) from None
-        table, loss = np.hstack([fit.table for fit in found]), self._chosen_loss(losses[0])
-        is_suspect = plain.encoding is None and (
-            found[0].warning is not None or np.abs(table).max() > LARGE_COEFFICIENT
-        )
-        if is_suspect or (plain.encoding is not None and loss is not losses[0]):
-            prepared = with_lacking_outcomes(prepared, self, data, loss)
+        table, prepared = np.hstack([fit.table for fit in found]), self._final_preparation(data, losses[0], found)
         if prepared.encoding is not plain.encoding:
             self.encoding_: Any = self.encoding_.from_array(prepared.encoding)
         self._take_params(prepared.final_table(table, intercept)[: len(table)], data.dtype, data.first.targets.ndim)
@@ -176,9 +174,12 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
             warnings.warn(doubt, ConvergenceWarning, stacklevel=3)
         return found
 
-    def _chosen_loss(self, given: LinearLoss) -> LinearLoss:
-        """Return the loss whose optimum `_solve` has returned. A model that chooses its penalty has another one."""
-        return given
+    def _final_preparation(self, data: FitInput, loss: LinearLoss, found: Sequence[TargetFit]) -> Preparation:
+        """Return that of the model after `_solve`. Other data than tables are only examined if the fit is suspect."""
+        largest = max(np.abs(fit.table).max() for fit in found)
+        if data.preparation.encoding is None and (found[0].warning is not None or largest > LARGE_COEFFICIENT):
+            return with_lacking_outcomes(data.preparation, self, data, loss)
+        return data.preparation
 
     def _solve(
         self, data: FitInput, losses: Sequence[LinearLoss], with_singular_values: bool = False

@@ -22,7 +22,7 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.fit_folds import FitArguments, FoldColumn, folds_of_scikit_learn, spread_folds
 from goco_mpi.estimators.fit_input import FitInput
-from goco_mpi.estimators.fit_preparation import with_lacking_outcomes
+from goco_mpi.estimators.fit_preparation import with_chosen_penalty
 from goco_mpi.estimators.linear_model import MAX_ITERATIONS, TOLERANCE, LinearModel, doubts
 from goco_mpi.estimators.linear_solver import TargetFit, solve
 from goco_mpi.estimators.scorers import RowScorer, scorer_of
@@ -32,6 +32,7 @@ from goco_mpi.linear.paths import range_check
 from goco_mpi.linear.paths.folds import Folds
 from goco_mpi.linear.paths.plan import TOLERANCE as PATH_TOLERANCE
 from goco_mpi.linear.paths.plan import PathPlan, PathScores
+from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record.fit_directory import path_rules
 
 
@@ -122,7 +123,7 @@ class PenaltyChoice(LinearModel, ABC):
         try:
             yield
         finally:
-            for name in ("_arguments", "_fold_column", "_chosen"):
+            for name in ("_arguments", "_fold_column", "_prepared"):
                 self.__dict__.pop(name, None)
 
     def _solve(
@@ -157,8 +158,8 @@ class PenaltyChoice(LinearModel, ABC):
             (fit,) = solve(data, [loss], None, progress, **options)
             scores = cast("PathScores", fit.path)
             strength, ratio = scores.chosen()
-            self._chosen = replace(loss, l2=strength * (1.0 - ratio), l1=strength * ratio)
-            prepared = with_lacking_outcomes(data.preparation, self, data, self._chosen)
+            chosen = replace(loss, l2=strength * (1.0 - ratio), l1=strength * ratio)
+            self._prepared = prepared = with_chosen_penalty(self, data, chosen)
             warning = " ".join(filter(None, [*range_check.doubts(scores, plan), fit.warning])) or None
             fit = replace(fit, warning=warning, table=self._final_table(fit.table, scores))
             progress.finish(fit.table, doubts([fit], prepared), prepared)
@@ -166,8 +167,8 @@ class PenaltyChoice(LinearModel, ABC):
         self._take_scores(plan, scores)
         return [fit]
 
-    def _chosen_loss(self, given: LinearLoss) -> LinearLoss:
-        return self._chosen
+    def _final_preparation(self, data: FitInput, loss: LinearLoss, found: Sequence[TargetFit]) -> Preparation:
+        return self._prepared
 
     def _final_table(self, table: Array, scores: PathScores) -> Array:
         """Return the parameters of the model, given those of the fit to all rows."""

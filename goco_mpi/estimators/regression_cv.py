@@ -133,7 +133,7 @@ class RidgeCV(_RegressionChoice):
             data, losses[0], None if self.cv is None else cast("ListedFolds", self._folds(data)).splits
         )
         chosen = [replace(losses[0], l2=alpha) for alpha in np.broadcast_to(self.alpha_, len(losses)).tolist()]
-        self._chosen = chosen[0]
+        self._prepared = data.preparation
         return LinearModel._solve(self, data, chosen)
 
     def _plan(self, data: FitInput, loss: LinearLoss, first: partial[PathPlan]) -> PathPlan:

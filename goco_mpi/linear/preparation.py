@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from enum import IntEnum
 from typing import Any
 
 import numpy as np
@@ -11,6 +12,17 @@ from numpy.typing import NDArray
 from goco_mpi.linear.empty_bins import nearest_features
 from goco_mpi.linear.inner_columns import Categories, with_effects_outside
 from goco_mpi.linear.without_events import with_usual_values
+
+ONLY_FOR_TRAINING = ("category_bins", "category_kinds", "sizes_are_rows", "scored_scales")
+
+
+class Category(IntEnum):
+    """The kinds of categories. A table has a word, a gap or a combination only if it has a row with it."""
+
+    WORD = 0
+    BIN = 1
+    HASH = 2
+    COMBINATION = 3
 
 
 @dataclass(frozen=True, eq=False)
@@ -45,8 +57,8 @@ class Preparation:
         With bins: the two coordinates of each category in `goco_mpi.linear.empty_bins`.
     category_groups : ndarray or None
         For pairs, and for nested columns with such a value: the groups of `goco_mpi.linear.inner_columns`.
-    scored_groups : ndarray or None
-        With ``model.refit`` and a weak penalty: the same without the test rows.
+    category_kinds : ndarray of shape (n_features,), or None
+        The `Category` of each feature, if its coefficient may move. A gap counts as a word.
     nearest_bins : ndarray of shape (n_features,), or None
         The feature whose coefficient each one gets. It is another one for a bin without training rows,
         and for its combinations.
@@ -80,7 +92,11 @@ class Preparation:
     category_bins: NDArray[np.int32] | None = None
     sizes_are_rows: NDArray[np.bool_] | None = None
     scored_scales: NDArray[np.float64] | None = None
-    scored_groups: NDArray[np.int32] | None = None
+    category_kinds: NDArray[np.int8] | None = None
+
+    def stored(self) -> dict[str, Any]:
+        """Return the arrays that a trained model needs, by name."""
+        return {name: one for name, one in vars(self).items() if one is not None and name not in ONLY_FOR_TRAINING}
 
     def with_sizes(self, sizes: NDArray[np.float64]) -> Preparation:
         """Return the preparation for so many training rows of each category. One without rows is in no group."""

@@ -1,19 +1,21 @@
 """The model that a test or a fold scores: the one that a run would save if it had only the training rows of that fit.
 
 A solver leaves 0 for a bin without rows, and spreads an effect over a pair and its columns. `Preparation.final_table`
-mends that from the rows of each category. So these rows are counted again, without those that are held out. Only a
-test has the groups of nested columns; a fold lacks them.
+mends that from the rows of each category. So these rows are examined again, without those that are held out.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
+from typing import Any, cast
 
 import numpy as np
+from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.linear.objectives import Objective
-from goco_mpi.linear.preparation import Preparation
+from goco_mpi.linear.nested_columns import category_blocks, groups_of, nested_links
+from goco_mpi.linear.preparation import Category, Preparation
 from goco_mpi.linear.problem import Columns, Piece, Problem
 from goco_mpi.linear.without_events import is_unbounded, lacking, n_outcomes, outcomes_of
 from goco_mpi.pieces.sums import Sum, Sums, agreed
@@ -22,31 +24,54 @@ from goco_mpi.pieces.terms import Term
 
 def scored_params(training: Problem, params: Array) -> Sums[Array]:
     """Return the parameters to score, given the solution of a problem in which held-out rows have the weight 0."""
-    prepared, objective = training.preparation, training.objective
+    prepared = training.preparation
     if prepared is None or prepared.category_starts is None:
         return params
-    first = int(prepared.category_starts[0])
-    is_weak = is_unbounded(objective, _strength(objective, first), is_table=True)
-    if not is_weak and prepared.category_groups is None and prepared.category_bins is None:
+    if not (is_weak(training) or prepared.category_groups is not None or prepared.category_bins is not None):
         return params
+    own = yield from own_preparation(training)
+    return (yield from agreed(own.final_params(params, training.objective.n_outputs)))
 
-    weights, counts = yield from _rows_of_categories(training, prepared, by_outcome=is_weak)
+
+def own_preparation(training: Problem) -> Sums[Preparation]:
+    """Return the preparation of a table with categories for the rows that have a weight, and for this penalty."""
+    prepared, objective = cast("Preparation", training.preparation), training.objective
+    weights, counts = yield from _rows_of_categories(training, prepared, by_outcome=is_weak(training))
     sizes = counts.sum(axis=1)
     if not prepared.sizes_are_rows:
         sizes = np.where(sizes > 0.0, weights / objective.unit_weight, 0.0)
     has_all_classes = objective.is_regression or counts.any(axis=0).all()
-    lacks = is_weak and has_all_classes and lacking(counts, objective.is_regression).any()
-    groups = prepared.category_groups if prepared.scored_groups is None else prepared.scored_groups
-    prepared = replace(prepared, category_counts=counts if lacks else None, category_groups=groups).with_sizes(sizes)
-    return (yield from agreed(prepared.final_params(params, objective.n_outputs)))
+    lacks = is_weak(training) and has_all_classes and lacking(counts, objective.is_regression).any()
+    prepared = replace(prepared, category_counts=counts if lacks else None)
+    return (yield from _with_nested_columns(training, prepared, sizes)).with_sizes(sizes)
 
 
-def _strength(objective: Objective, feature: int) -> float:
-    """Return both penalties on a feature beside the sum of the losses, as the user has given them."""
+def _with_nested_columns(training: Problem, prepared: Preparation, sizes: Array) -> Sums[Preparation]:
+    """Return the preparation with the groups of these rows. Those of pairs do not depend on the rows."""
+    kinds, groups = prepared.category_kinds, prepared.category_groups
+    if kinds is None:
+        return prepared
+
+    def blocks(piece: int) -> Iterator[tuple[NDArray[Any], Array]]:
+        rows = training.read(piece)
+        return category_blocks(prepared, rows, np.arange(rows.n_rows))
+
+    links = yield from nested_links(prepared, blocks, (sizes > 0.0) | np.isin(kinds, (Category.BIN, Category.HASH)))
+    found = groups_of(links, sizes)
+    if groups is not None:
+        is_of_pair = kinds[np.asarray(prepared.category_starts)[groups[0]]] == Category.COMBINATION
+        found = np.hstack([groups[:, is_of_pair], found])
+    return replace(prepared, category_groups=found if found.size else None)
+
+
+def is_weak(problem: Problem) -> bool:
+    """Return whether the penalty on categories, as the user has given it, is too weak for values without events."""
+    objective = problem.objective
+    feature = int(np.asarray(cast("Preparation", problem.preparation).category_starts)[0])
     penalty, settings, place = objective.penalty, objective.settings, feature * objective.n_outputs
     scale = 1.0 if settings is None or settings.scales is None else settings.scales[feature]
     strength = penalty.l2[place] / scale**2 + (0.0 if penalty.l1 is None else penalty.l1[place] / scale)
-    return round(float(strength) / objective.unit_weight, 12)
+    return is_unbounded(objective, round(float(strength) / objective.unit_weight, 12), is_table=True)
 
 
 def _rows_of_categories(problem: Problem, prepared: Preparation, by_outcome: bool) -> Sums[tuple[Array, Array]]:
@@ -67,4 +92,4 @@ def _rows_of_categories(problem: Problem, prepared: Preparation, by_outcome: boo
     if prepared.scale is not None and prepared.shift is not None:
         sums = sums * prepared.scale[:, None] + prepared.shift[:, None] * total[-1]
     sums[: starts[0]] = 0.0
-    return sums[:, 0], sums[:, 1:].round()
+    return (yield from agreed((sums[:, 0], sums[:, 1:].round())))

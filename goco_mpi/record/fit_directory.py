@@ -275,7 +275,7 @@ def write(
     files[CHECKPOINT] |= {"stage": record.stage, "checksum": record.checksum}  # the record may not follow
     if model is not None:
         files[MODEL] = {"table": model[0]}
-        files[PREPARATION] = {name: value for name, value in vars(model[1]).items() if value is not None}
+        files[PREPARATION] = model[1].stored()
     for name, arrays in files.items():
         _replace(out / name, partial(np.savez, **arrays), partial(is_newer, name))
     _replace(out / FILE, partial(_write_record, record), partial(is_newer, FILE))

@@ -301,8 +301,7 @@ def write_run(
                     arrays: dict[str, Any] = {f"rank{rank}": table for rank, table in enumerate(tables)}
                     np.savez_compressed(directory / f"{name}.npz", **arrays)
             if outcome.preparation is not None:
-                prepared = {name: value for name, value in vars(outcome.preparation).items() if value is not None}
-                np.savez(directory / PREPARATION, **prepared)
+                np.savez(directory / PREPARATION, **outcome.preparation.stored())
             if outcome.model_state is not None:
                 _write_arrays(directory / MODEL_STATE, outcome.model_state)
             if outcome.first_params is not None:

@@ -17,7 +17,7 @@ from drawn_tables import POWERS, STRENGTHS, drawn, fitted, model_keys, total_wei
 
 import goco_mpi as goco
 from goco_mpi.cli.main import main
-from goco_mpi.data import category_groups, readers
+from goco_mpi.data import readers
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.report import effects
 
@@ -28,12 +28,6 @@ pytestmark = [
 ]
 SEEDS = pytest.mark.parametrize("seed", range(200))
 KEY_SIZES = [230, 150, 120]
-NEED_NESTED_COLUMNS = {10, 27, 34, 47, 48, 54, 56, 60, 90, 97, 104, 116, 117, 120, 122, 137, 155, 158, 180, 184, 185}
-NEED_NESTED_COLUMNS |= {192, 195}
-"""Seeds whose folds differ from a saved model by up to 35 %, as a path does not look for nested columns.
-
-Their oracle does not look for these either, so that they only check the rest.
-"""
 
 
 @pytest.fixture(autouse=True)
@@ -213,13 +207,11 @@ def test_the_test_score_is_that_of_a_model_without_the_test_rows(session, folder
 
 @pytest.mark.variants(8)
 @SEEDS
-def test_the_loss_of_a_fold_is_that_of_a_model_without_its_rows(session, monkeypatch, seed):
+def test_the_loss_of_a_fold_is_that_of_a_model_without_its_rows(session, seed):
     case, by = with_keys(seed)
     case = case._replace(entry=case.entry.removeprefix("scaled "))  # all folds have the scales of all rows
     session.from_root(lambda: write(case.table, case.data["source"]))
     folds = [([0], [1]), ([0, 1], [2])] if by == "time" else [([1, 2], [0]), ([0, 2], [1]), ([0, 1], [2])]
-    if seed in NEED_NESTED_COLUMNS:
-        monkeypatch.setattr(category_groups, "_of_nested_columns", lambda *given: ())
     strength = max(STRENGTHS.get(case.penalty) or 1e-4, 1e-5)
     ratio, keys = 0.5 * (case.penalty == "both"), model_keys(case._replace(penalty="none")) | {"scaled_penalty": False}
     options, is_beside_sum = {"cv": len(folds), "tol": 1e-9}, case.entry != "run" and case.kind not in POWERS

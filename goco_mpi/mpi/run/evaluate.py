@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -17,7 +17,10 @@ from goco_mpi.mpi.membership.polled_comm import PolledComm
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
 from goco_mpi.pieces.sums import Computation, Sums, computed_alone
+from goco_mpi.pieces.terms import Term, dense
 from goco_mpi.record.recorders import Snapshots
+
+T = TypeVar("T")
 
 CHUNK_BYTES = 16 << 20
 """Size of the parameters that are averaged at a time."""
@@ -148,13 +151,14 @@ def scores_without_refit(session: Session, local: RowObjective, params: Array) -
     final = local.saved_params(params)
     test: Any = local.test
     own = [] if test is None else [0]
-    return summed_scores(session, lambda: scores_of(local.objective, lambda _: test, final), own)
+    return summed(session, lambda: scores_of(local.objective, lambda _: test, final), own)
 
 
-def summed_scores(session: Session, algorithm: Callable[[], Sums[ModelScores]], own: Sequence[int]) -> ModelScores:
-    """Return the scores of an algorithm, of whose pieces this rank computes the ``own`` ones. Collective."""
+def summed(session: Session, algorithm: Callable[[], Sums[T]], own: Sequence[int]) -> T:
+    """Return the result of an algorithm, of whose pieces this rank computes the ``own`` ones. Collective."""
 
-    def total(term: Callable[[int], Any]) -> Array:
-        return np.asarray(sum(session.comm.allgather(sum(map(term, own)))))  # a rank without pieces has a plain 0
+    def total(term: Callable[[int], Term]) -> Array:
+        of_rank = sum(dense(term(piece)) for piece in own)  # a rank without pieces has a plain 0
+        return np.asarray(sum(session.comm.allgather(of_rank)))
 
-    return computed_alone(Computation("scores", algorithm), total)
+    return computed_alone(Computation("evaluation", algorithm), total)

@@ -11,7 +11,7 @@ from goco_mpi.linear.model_scores import ModelScores
 from goco_mpi.linear.problem import Problem
 from goco_mpi.linear.refit import HeldOutTest, RefitState
 from goco_mpi.mpi.run.engine import Engine
-from goco_mpi.mpi.run.evaluate import summed_scores
+from goco_mpi.mpi.run.evaluate import summed
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.outcome import ALL_ROWS, SEARCH_ROWS, TRAINING_ROWS, Outcome
 
@@ -51,9 +51,8 @@ def with_refit(outcome: Outcome, run: Engine, found: Tested, of_saved: ModelScor
     return replace(outcome, history=history, refit=refit, test_baseline=scores.baseline, overfitting=overfits)
 
 
-def scores_before_refit(run: Engine, held_out: HeldOutTest, ranks: Sequence[int]) -> ModelScores:
-    """Return the scores of a run that stopped before it scored. The ``ranks`` have all pieces. Collective."""
-    session, problem, holders = run.session, cast("Problem", run.rank.context.terms), run.layout.piece_holders.holders
-    own = [k for k in range(problem.n_pieces) if next(one for one in holders(k) if one in ranks) == session.rank]
+def scores_before_refit(run: Engine, held_out: HeldOutTest, own: Sequence[int]) -> ModelScores:
+    """Return the scores of a run that stopped before it scored. This rank adds its ``own`` pieces. Collective."""
+    problem = cast("Problem", run.rank.context.terms)
     saved = cast("RowObjective", run.problem.local).saved_params(run.rank.result)
-    return summed_scores(session, lambda: held_out.scores(problem, saved), own)
+    return summed(run.session, lambda: held_out.scores(problem, saved), own)

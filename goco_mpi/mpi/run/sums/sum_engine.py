@@ -5,9 +5,9 @@ from __future__ import annotations
 import dataclasses
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import RowObjective
@@ -18,6 +18,7 @@ from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.mpi.large_messages import broadcast
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.engine import Engine, Save
+from goco_mpi.mpi.run.evaluate import summed
 from goco_mpi.mpi.run.finish import Evaluation, best_place, check_ends, first_reason, gather_ends, with_verdict
 from goco_mpi.mpi.run.rank_failures import RankFailureHandler
 from goco_mpi.mpi.run.sums.refit_scores import scores_before_refit, tested, with_refit
@@ -32,6 +33,9 @@ from goco_mpi.record.checkpoint_files import CompleteCheckpoint
 from goco_mpi.record.outcome import Outcome, strength_of
 from goco_mpi.record.recorders import EventRecorder, Snapshots
 from goco_mpi.record.slow_ranks import Pace
+
+if TYPE_CHECKING:
+    from goco_mpi.linear.problem import Problem
 
 
 class SumFailureHandler(RankFailureHandler):
@@ -118,7 +122,9 @@ class SumEngine(Engine):
         own = rank.losses, rank.params, rank.path(), tested(rank) if config.refits else None
         losses, params, path, test = broadcast(session.comm, own, best)
         rank.adopt(params)
-        self._take_penalty(path)
+        own_pieces = self._own_pieces([end.rank for end in ends])
+        if self._take_penalty(path) and own_pieces is not None:
+            self._find_nested_columns(own_pieces)
         covariance = None
         if config.model.standard_errors:
             covariance = broadcast(session.comm, rank.computation.covariance(), best)
@@ -132,8 +138,8 @@ class SumEngine(Engine):
         evaluation = Evaluation(self, ends, stopped_by, last_round, scratch, losses)
         found = evaluation.assess(None) if config.record.optimum else None
         of_saved = None
-        if test is not None and test.held_out is not None and test.scores is None and evaluation.has_all_rows:
-            of_saved = scores_before_refit(self, test.held_out, [end.rank for end in ends])
+        if test is not None and test.held_out is not None and test.scores is None and own_pieces is not None:
+            of_saved = scores_before_refit(self, test.held_out, own_pieces)
         if evaluation.outcome is None:
             return None
         outcome = self._with_solver(evaluation.outcome, path, covariance)
@@ -145,18 +151,39 @@ class SumEngine(Engine):
         outcome = self._with_solver(outcome, path, self.rank.computation.covariance())
         return with_refit(outcome, self, tested(self.rank)) if self.config.refits else outcome
 
-    def _take_penalty(self, path: dict[str, Any] | None) -> None:
-        """Give the objective the penalty of a path's model, if it has one. The data were prepared without it."""
+    def _own_pieces(self, ranks: Sequence[int]) -> list[int] | None:
+        """Return the pieces that this rank adds to a sum of the ``ranks`` that remain; None if these lack one."""
+        holders = self.layout.piece_holders
+        first = [next((one for one in holders.holders(k) if one in ranks), None) for k in range(holders.n_pieces)]
+        return None if None in first else [piece for piece, one in enumerate(first) if one == self.session.rank]
+
+    def _take_penalty(self, path: dict[str, Any] | None) -> bool:
+        """Give the objective the penalty of a path's model; return whether it is too weak for some categories.
+
+        The data were prepared without a penalty.
+        """
         if (strength := strength_of(path)) is None:
-            return
+            return False
         from goco_mpi.linear.paths.path_run import PathRun
         from goco_mpi.linear.without_events import WEAK_PENALTY
 
         local, computation = self.problem.local, self.rank.computation
         assert isinstance(local, RowObjective) and isinstance(computation, PathRun)
         local.objective.penalty = computation.penalty(strength)
-        if local.preparation is not None and strength * sum(self.problem.loading.sizes or ()) >= WEAK_PENALTY:
-            local.preparation = dataclasses.replace(local.preparation, warning=None, category_counts=None)
+        prepared = cast(
+            "Problem", self.rank.context.terms
+        ).preparation  # a provisional record may have changed the other
+        if prepared is not None and strength / local.objective.unit_weight >= WEAK_PENALTY:
+            prepared = dataclasses.replace(prepared, warning=None, category_counts=None)
+        local.preparation = prepared
+        return prepared is not None and prepared.category_counts is not None
+
+    def _find_nested_columns(self, own_pieces: Sequence[int]) -> None:
+        """Prepare the model of a path as that of a fixed penalty. Collective."""
+        from goco_mpi.linear.scored_model import own_preparation
+
+        problem = cast("Problem", self.rank.context.terms)
+        self.problem.local.preparation = summed(self.session, lambda: own_preparation(problem), own_pieces)
 
     def _with_solver(self, outcome: Outcome, path: dict[str, Any] | None, covariance: Covariance | None) -> Outcome:
         """Return the outcome with the path and the covariance. A chosen penalty is not judged for overfitting."""

@@ -1,0 +1,164 @@
+"""Find the groups of `goco_mpi.linear.inner_columns` for nested columns, such as a region and its postcodes.
+
+Values that share a row are in one group. So a postcode on a border joins two regions, and crossed columns have a single
+group, which is of no use. The groups are the connected components of a graph whose edges are spread over the pieces.
+Each node has the *label* of the lowest node that is known to be in its group.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, cast
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.compute.vectors import Array
+from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.linear.objectives.categorical import CategoricalRows
+from goco_mpi.linear.preparation import Category, Preparation
+from goco_mpi.linear.without_events import lacking
+from goco_mpi.pieces.sums import Sum, Sums, agreed
+from goco_mpi.pieces.terms import SparseTerm
+
+Numbers = NDArray[np.integer[Any]]
+Link = tuple[int, Numbers, Numbers]
+"""The place of an inner column, its features and those of one outer column, and the group of each."""
+BLOCK_ROWS, BLOCK_EDGES = 1 << 16, 1 << 20
+SAMPLED_ROWS = 30
+"""Rows of each outer value in the first round. They show of most columns that they are crossed."""
+DIGIT_BITS, SPACING = 6, 16
+"""For `_lowest`: the bits of a digit, and the powers of two between its values. They allow 2^15 pieces."""
+
+
+def category_blocks(prepared: Preparation, rows: WeightedRows, numbers: Numbers) -> Iterator[tuple[Numbers, Array]]:
+    """Yield the position of the category in each column, and the weight, for those of some rows that have one."""
+    starts, numbers = np.asarray(prepared.category_starts), numbers[rows.weights[numbers] > 0.0]
+    halves = np.full(rows.features.shape[1], np.inf)
+    halves[starts[0] : starts[-1]] = 0.5
+    if prepared.shift is not None and prepared.scale is not None:
+        halves[: starts[-1]] = (halves[: starts[-1]] - prepared.shift) / prepared.scale
+    for block in np.split(numbers, range(BLOCK_ROWS, len(numbers), BLOCK_ROWS)):
+        if isinstance(rows.features, CategoricalRows):
+            yield rows.features.positions[block], rows.weights[block]
+            continue
+        x = rows.features[block]
+        ones = (x > halves).nonzero()[1] if isinstance(x, np.ndarray) else x.indices[x.data > halves[x.indices]]
+        yield np.sort(ones.reshape(len(block), len(starts) - 1)) - starts[:-1], rows.weights[block]
+
+
+def nested_links(
+    prepared: Preparation, blocks: Callable[[int], Iterable[tuple[Numbers, Array]]], is_known: NDArray[np.bool_]
+) -> Sums[list[Link]]:
+    """Return the links of the columns in which a value lacks an outcome, with narrower ones. The widest come first.
+
+    Parameters
+    ----------
+    prepared : Preparation
+    blocks : callable (piece) -> iterable
+        The `category_blocks` of a piece.
+    is_known : ndarray of bool, shape (n_features,)
+        The features that the model has. One without rows is a group of its own.
+    """
+    kinds, counts = prepared.category_kinds, prepared.category_counts
+    if kinds is None or counts is None:
+        return []
+    starts, lacks = np.asarray(prepared.category_starts), lacking(counts, prepared.labels is None)
+    features = [start + np.flatnonzero(is_known[start:stop]) for start, stop in itertools.pairwise(starts)]
+    places = np.flatnonzero(kinds[starts[:-1]] != Category.COMBINATION).tolist()
+    places.sort(key=lambda place: -len(features[place]))
+    may_be_inner = [lacks[own].any() and kinds[own[0]] != Category.HASH for own in features]
+    positions = functools.cache(lambda piece: np.concatenate([own for own, _ in blocks(piece)]))
+    links: list[Link] = []
+    for n_wider, outer in enumerate(places):
+        if inners := [place for place in places[:n_wider] if may_be_inner[place]]:
+            links += yield from _links_with(outer, inners, starts, features, counts.sum(axis=1), positions)
+    return sorted(links, key=lambda link: places.index(link[0]))
+
+
+def _links_with(
+    outer: int,
+    inners: list[int],
+    starts: Numbers,
+    features: Sequence[Numbers],
+    n_rows: Array,
+    positions: Callable[[int], Numbers],
+) -> Sums[list[Link]]:
+    """Return the links of one outer column. Its nodes are its values, once for each inner one, then all features."""
+    width, values = starts[outer + 1] - starts[outer], features[outer] - starts[outer]
+    copies, n_copied = width * np.arange(len(inners)), int(width * len(inners))
+    places, labels = np.array(inners), np.arange(n_copied + starts[-1], dtype=np.int32)
+    strides = 1 + n_rows[starts[outer] : starts[outer + 1]].astype(np.intp) // SAMPLED_ROWS
+
+    def proposed(labels: Numbers, places: Numbers, copies: Numbers, is_sample: bool, piece: int) -> tuple[Any, Any]:
+        rows, own = positions(piece), labels
+        if is_sample:
+            rows = rows[np.arange(len(rows)) % strides[rows[:, outer]] == 0]
+        for block in np.array_split(rows, 1 + len(rows) * len(places) // BLOCK_EDGES):
+            own = _joined(own, copies + block[:, [outer]], n_copied + starts[places] + block[:, places])
+        nodes = np.flatnonzero((own != labels) & (labels == np.arange(len(labels))))
+        return nodes, own[nodes]
+
+    for round_ in itertools.count():
+        of_pieces = functools.cache(functools.partial(proposed, labels, places, copies, round_ == 0))
+        nodes, lowest = yield from _lowest(of_pieces, len(labels), n_copied)
+        labels = _joined(labels, nodes, lowest)
+        is_split = np.ptp(labels[copies[:, None] + values], axis=1) > 0
+        places, copies = places[is_split], copies[is_split]
+        if not len(places) or (round_ and not len(nodes)):
+            break
+    return [
+        (
+            place,
+            np.append(features[place], features[outer]),
+            labels[np.append(n_copied + features[place], copy + values)],
+        )
+        for place, copy in zip(places.tolist(), copies, strict=True)
+    ]
+
+
+def _joined(labels: Numbers, first: Numbers, second: Numbers) -> Numbers:
+    """Return the labels after some nodes have joined the groups of others."""
+    from scipy.sparse import coo_array, csgraph
+
+    ends, n_nodes = (labels[first], labels[second]), len(labels)
+    if not (differ := ends[0] != ends[1]).any():
+        return labels
+    graph = coo_array((differ[differ], (ends[0][differ], ends[1][differ])), shape=(n_nodes, n_nodes))
+    components, lowest = csgraph.connected_components(graph, directed=False)[1], np.full(n_nodes, n_nodes, np.int32)
+    np.minimum.at(lowest, components, np.arange(n_nodes, dtype=np.int32))
+    return cast("Numbers", lowest[components[labels]])
+
+
+def _lowest(proposed: Callable[[int], tuple[Numbers, Numbers]], n_nodes: int, bound: int) -> Sums[tuple[Any, Any]]:
+    """Return the nodes for which any piece proposes a label below a bound, and the lowest of these for each.
+
+    A minimum takes one sum for each digit. A piece adds a power of two that falls with its digit, so that the exponent
+    of the total shows the lowest one.
+    """
+    highest, leading = (1 << DIGIT_BITS) - 1, np.zeros(n_nodes, np.int32)
+
+    def term(leading: Numbers, shift: int, piece: int) -> SparseTerm:
+        nodes, labels = proposed(piece)
+        is_lowest = labels >> (shift + DIGIT_BITS) == leading[nodes]
+        digits = (labels[is_lowest] >> shift) & highest
+        return SparseTerm(nodes[is_lowest], np.ldexp(1.0, SPACING * (highest - digits)), n_nodes)
+
+    for shift in reversed(range(0, bound.bit_length(), DIGIT_BITS)):
+        total = yield Sum("nested columns", functools.partial(term, leading, shift))
+        digits = highest - (np.frexp(total)[1] - 1) // SPACING
+        nodes, leading = yield from agreed((np.flatnonzero(total), (leading << DIGIT_BITS) + digits))
+    return nodes, leading[nodes]
+
+
+def groups_of(links: Iterable[Link], sizes: Array) -> NDArray[np.int32]:
+    """Return `Preparation.category_groups`. A category without training rows stays a new one, and is in no group."""
+    found, n_groups = [np.empty((3, 0), np.int32)], dict[int, int]()
+    for place, features, labels in links:
+        has_rows = sizes[features] > 0.0
+        groups = n_groups.get(place, 0) + np.unique(labels[has_rows], return_inverse=True)[1]
+        n_groups[place] = groups.max(initial=0) + 1
+        found.append(np.array([np.full(len(groups), place), groups, features[has_rows]], np.int32))
+    return np.hstack(found)
