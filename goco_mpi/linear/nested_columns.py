@@ -27,7 +27,7 @@ Numbers = NDArray[np.integer[Any]]
 Link = tuple[int, Numbers, Numbers]
 """The place of an inner column, its features and those of one outer column, and the group of each."""
 BLOCK_ROWS, BLOCK_EDGES = 1 << 16, 1 << 20
-SAMPLED_ROWS = 30
+SAMPLED_ROWS = 15
 """Rows of each outer value in the first round. They show of most columns that they are crossed."""
 DIGIT_BITS, SPACING = 6, 16
 """For `_lowest`: the bits of a digit, and the powers of two between its values. They allow 2^15 pieces."""

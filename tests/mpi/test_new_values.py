@@ -156,25 +156,60 @@ def test_test_rows_of_new_combinations_are_scored_as_the_saved_model_predicts_th
     assert goco.train({"data": data, "model": {"kind": "least_squares"}}).test_score == pytest.approx(1.0)
 
 
-@pytest.mark.medium
-@pytest.mark.variants(4)
-@ENTRIES
-@pytest.mark.parametrize("kind", ["poisson", "logistic", "softmax"])
-@pytest.mark.parametrize("n_on_border", [0, 60])
-def test_a_new_postcode_gets_the_rate_of_its_region(trained, entry, kind, n_on_border):
+def postcodes(n_on_border=0):
     """Each region has three equal postcodes. The first two also have many small ones without events."""
     rows = [
         (f"r{r}", f"c{r}{c}", (1 + k % 2) * (k < 10 + 10 * r)) for r in range(4) for c in range(3) for k in range(60)
     ]
     rows += [(f"r{c % 2}", f"small{c}", 0) for c in range(30) for _ in range(3)]
     rows += [(f"r{r}", "border", (1 + k % 2) * (k < 10 + 10 * r)) for r in range(2) for k in range(n_on_border)]
-    table = pd.DataFrame(rows, columns=["region", "postcode", "y"])
+    return pd.DataFrame(rows, columns=["region", "postcode", "y"])
+
+
+NEW_POSTCODES = pd.DataFrame({"region": ["r0", "r1", "r2", "r3"], "postcode": "new"})
+
+
+@pytest.mark.medium
+@pytest.mark.variants(4)
+@ENTRIES
+@pytest.mark.parametrize("kind", ["poisson", "logistic", "softmax"])
+@pytest.mark.parametrize("n_on_border", [0, 60])
+def test_a_new_postcode_gets_the_rate_of_its_region(trained, entry, kind, n_on_border):
+    table, new = postcodes(n_on_border), NEW_POSTCODES
     model = trained(table.assign(y=table.y.clip(upper=1 if kind == "logistic" else 2)), entry, kind)
-    new = pd.DataFrame({"region": ["r0", "r1", "r2", "r3"], "postcode": "new"})
     outcomes = {"poisson": table.y, "logistic": table.y > 0, "softmax": table.y == 1}[kind]
     groups = table.region.replace({"r1": "r0"} if n_on_border else {})  # a border joins two regions
     found = pd.Series(means(model, new), new.region)[table.region].groupby(groups.to_numpy()).mean()
     np.testing.assert_allclose(found, outcomes.groupby(groups).mean(), rtol=0.06)
+
+
+@pytest.mark.medium
+@pytest.mark.variants("all")
+@pytest.mark.filterwarnings("ignore::sklearn.exceptions.ConvergenceWarning")
+@pytest.mark.parametrize("entry", ["fit", "run", "scaled run", "run without refit"])
+def test_a_new_postcode_gets_the_rate_of_its_region_after_a_weak_penalty_was_chosen(session, trained, entry):
+    table, data, models = postcodes(), {"source": "t.csv", "target": "y"}, []
+    session.from_root(lambda: table.to_csv("t.csv", index=False))
+    if entry == "fit":
+        models.append(goco.PoissonRegressorCV(alphas=[1e-8], cv=2, out="out").fit(data))
+    else:
+        data |= {"standardize": entry == "scaled run", "test_fraction": 0.01}
+        model, path = {"kind": "poisson", "refit": entry.endswith("run")}, {"penalty": "l2", "values": [1e-8]}
+        goco.train({"edition": 3, "data": data, "model": model, "path": path}, out="out")
+    for model in [*models, goco.load_model("out")]:
+        np.testing.assert_allclose(model.predict(NEW_POSTCODES), table.groupby("region").y.mean(), rtol=0.1)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(("weight", "is_weak"), [(1e-3, True), (1e3, False)])
+def test_a_chosen_penalty_is_weak_beside_the_weights(session, trained, weight, is_weak):
+    session.from_root(lambda: postcodes().assign(w=weight).to_csv("t.csv", index=False))
+    data, model = {"source": "t.csv", "target": "y", "weights": "w", "test_fraction": 0.0}, {"kind": "poisson"}
+    strength, path = 1e-2 if is_weak else 1e-5, {"penalty": "l2", "weights_are_counts": False, "folds": 2}
+    goco.train({"edition": 3, "data": data, "model": model | {"l2": strength}}, out="fixed")
+    found = goco.train({"edition": 3, "data": data, "model": model, "path": path | {"values": [strength]}}, out="path")
+    assert ("have no events" in found.message) == is_weak
+    np.testing.assert_allclose(*(goco.load_model(one).predict(NEW_POSTCODES) for one in ("path", "fixed")), rtol=1e-5)
 
 
 def test_a_rare_class_does_not_hide_the_columns_of_a_new_combination():

@@ -241,3 +241,9 @@ def test_the_loss_of_a_fold_is_that_of_a_model_without_its_rows(session, seed):
 @pytest.mark.parametrize("seed", [10, 101], ids=["nested only without the test rows", "an empty bin in a pair"])
 def test_rare_cases_have_the_right_test_score(session, folder, seed):
     test_the_test_score_is_that_of_a_model_without_the_test_rows(session, folder, seed)
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("seed", [192, 90, 47], ids=["regions in a fit", "regions in a run", "an empty bin"])
+def test_rare_cases_have_the_right_loss_of_a_fold(session, seed):
+    test_the_loss_of_a_fold_is_that_of_a_model_without_its_rows(session, seed)
