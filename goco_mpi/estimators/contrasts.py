@@ -6,7 +6,7 @@ coefficient from a group, and adds it to one that all rows of the group have too
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
@@ -50,24 +50,6 @@ class Contrasts(NamedTuple):
     notices: Sequence[str] = ()
 
 
-class Changes(NamedTuple):
-    """The result of `changes`, which begins like `Contrasts`.
-
-    Attributes
-    ----------
-    has_estimate : ndarray of bool, shape (n_features + 1,)
-    base_bins : dict of str to int
-        The bin of the base row for each number whose bins only serve its pairs.
-    """
-
-    table: Array
-    bases: list[int]
-    uncertainty: Array | None
-    notices: Sequence[str]
-    has_estimate: NDArray[np.bool_]
-    base_bins: dict[str, int]
-
-
 def contrasts(model: Any, named: Sequence[str], has_intercept: bool, option: str) -> Contrasts:
     """Return the coefficients with the ``named`` bases, such as ``city=Rome``. With errors, each column gets a base.
 
@@ -78,80 +60,21 @@ def contrasts(model: Any, named: Sequence[str], has_intercept: bool, option: str
     """
     encoding: Encoding | None = getattr(model, "encoding_", None)
     covariance: Covariance | None = getattr(model, "_covariance", None)
-    bases = _named_bases(encoding, named, has_intercept, option) if named else {}
+    bases = named_bases(encoding, named, has_intercept, option) if named else {}
     moves: list[Move] = []
     notices: list[str] = []
     if encoding is not None and covariance is not None:
-        bases, notices = _bases_with_errors(encoding, covariance, bases)
+        bases, notices = bases_with_errors(encoding, covariance, bases)
         moves += _moves_of_pairs(encoding, bases)
     if encoding is not None and bases:
         columns = list(map(slice, encoding.starts, encoding.starts[1:]))
         if not has_intercept:  # the first column takes its place
             del bases[0]
         moves += [(columns[place], base, INTERCEPT if has_intercept else columns[0]) for place, base in bases.items()]
-    return _mapped(model, partial(_moved, moves=moves), bases, notices)
+    return mapped(model, partial(_moved, moves=moves), bases, notices)
 
 
-def changes(model: Any, named: Sequence[str], merits: Array, is_infinite: NDArray[np.bool_]) -> Changes:
-    """Return by how much the outputs of a row with all bases change with each feature. The intercept has its outputs.
-
-    Unlike the `contrasts`, these also hold for combinations that training has not seen. A combination has what it adds
-    to the changes of its two columns. Without errors, a column has the base with the highest of the ``merits``.
-    ``is_infinite`` marks the coefficients that have no optimum.
-
-    Raises
-    ------
-    InputError
-        If a name does not fit.
-    """
-    encoding: Encoding | None = getattr(model, "encoding_", None)
-    bases, notices = _named_bases(encoding, named, True, "--base") if named else {}, list[str]()
-    if encoding is None:
-        return _as_changes(np.asarray, _mapped(model, np.asarray, bases, notices), is_infinite, {})
-    starts, places = encoding.starts, {column.name: place for place, column in enumerate(encoding.categorical)}
-    for name, position in _parts_of_bases(encoding, bases).items():
-        if name in places:
-            bases.setdefault(places[name], starts[places[name]] + position)
-    if (covariance := getattr(model, "_covariance", None)) is not None:
-        bases, notices = _bases_with_errors(encoding, covariance, bases)
-
-    positions, stand_ins = _parts_of_bases(encoding, bases), encoding.stand_ins()
-    for name, place in list(places.items())[: len(places) - len(encoding.pairs)]:
-        start, stop = starts[place : place + 2]
-        bases[place] = int(stand_ins[bases.get(place, start + merits[start:stop].argmax())])
-        positions[name] = bases[place] - start
-    for pair in encoding.pairs:
-        for name, parts in zip(pair.names, pair.parts(), strict=True):
-            positions.setdefault(name, int(np.bincount(parts, minlength=1).argmax()))
-        bases.pop(places[pair.name], None)
-        if not pair.n_hashes and (cell := int(pair.positions(*map(positions.get, pair.names)))) >= 0:
-            bases[places[pair.name]] = starts[places[pair.name]] + cell
-    move = partial(_from_base_row, encoding, positions)
-    base_bins = {name: position for name, position in positions.items() if name not in places}
-    return _as_changes(move, _mapped(model, move, bases, notices), is_infinite, base_bins)
-
-
-def _as_changes(
-    move: Callable[[Array], Array], found: Contrasts, is_infinite: NDArray[np.bool_], base_bins: dict[str, int]
-) -> Changes:
-    """Return the result of `changes`. One that contains an infinite coefficient has no estimate."""
-    if found.uncertainty is not None:
-        return Changes(*found, ~np.isnan(found.uncertainty[:, 0]), base_bins)
-    marks = np.append(is_infinite * np.sqrt(2.0 + np.arange(len(is_infinite))), 0.0)  # different ones do not cancel
-    return Changes(*found, np.abs(move(marks[:, None])[:, 0]) < 1e-9, base_bins)
-
-
-def _parts_of_bases(encoding: Encoding, bases: dict[int, int]) -> dict[str, int]:
-    """Return the positions of the two categories of each pair that has a base."""
-    found = dict[str, int]()
-    for place, pair in enumerate(encoding.pairs, len(encoding.categorical) - len(encoding.pairs)):
-        if place in bases and not pair.n_hashes:
-            cell = bases[place] - encoding.starts[place]
-            found |= {name: int(parts[cell]) for name, parts in zip(pair.names, pair.parts(), strict=True)}
-    return found
-
-
-def _mapped(model: Any, move: Callable[[Array], Array], bases: dict[int, int], notices: list[str]) -> Contrasts:
+def mapped(model: Any, move: Callable[[Array], Array], bases: dict[int, int], notices: list[str]) -> Contrasts:
     """Return the result of a linear map, which may overwrite the table of coefficients that it gets."""
     coefficients = np.atleast_2d(model.coef_.toarray() if hasattr(model.coef_, "toarray") else model.coef_)
     table = np.vstack([coefficients.T, np.broadcast_to(model.intercept_, len(coefficients))], dtype=np.float64)
@@ -178,7 +101,7 @@ def columns_of(model: Any, named: Sequence[str]) -> dict[str, NDArray[Any]]:
     return {title: column[np.arange(-has_intercept, len(names))] for title, column in columns.items()}
 
 
-def _named_bases(encoding: Encoding | None, named: Sequence[str], has_intercept: bool, option: str) -> dict[int, int]:
+def named_bases(encoding: Encoding | None, named: Sequence[str], has_intercept: bool, option: str) -> dict[int, int]:
     """Return the base of some categorical columns, by their place among these."""
     starts, found = [0] if encoding is None else encoding.starts, dict[int, int]()
     names = np.array([] if encoding is None else encoding.feature_names()[starts[0] :], object)
@@ -193,7 +116,7 @@ def _named_bases(encoding: Encoding | None, named: Sequence[str], has_intercept:
     return found
 
 
-def _bases_with_errors(
+def bases_with_errors(
     encoding: Encoding, covariance: Covariance, named: dict[int, int]
 ) -> tuple[dict[int, int], list[str]]:
     """Return the bases of a model with standard errors, and the notices about them."""
@@ -270,50 +193,4 @@ def _moved(table: Array, moves: Sequence[Move]) -> Array:
         level = table[base].copy()
         table[group] -= level
         table[receivers] += level
-    return table
-
-
-class _Gap(NamedTuple):
-    """The indicator of a number's gaps, and the positions of its mean and of a gap among its bins."""
-
-    feature: int
-    bins: NDArray[np.intp]
-
-
-def _gaps_in_pairs(encoding: Encoding) -> dict[str, _Gap]:
-    bins = {one.name: one for one in encoding.bins}
-    with_gaps = enumerate((column for column in encoding.numeric if column.has_gaps), len(encoding.numeric))
-    return {
-        column.name: _Gap(feature, bins[column.name].positions(np.array([column.mean, np.nan])))
-        for feature, column in with_gaps
-        if column.name in bins
-    }
-
-
-def _from_base_row(encoding: Encoding, positions: Mapping[str, int], table: Array) -> Array:
-    """Return the table of `changes`. The features of a hashed pair have no meaning in it."""
-    blocks = np.split(table, encoding.starts)[1:-1]
-    columns = dict(zip((column.name for column in encoding.categorical), blocks, strict=True))
-    gaps = _gaps_in_pairs(encoding)
-    for pair in encoding.pairs:
-        cells, base = columns.pop(pair.name), [positions[name] for name in pair.names]
-        known = np.pad(cells, ((0, 1), (0, 0)))  # a new combination has the position -1, and adds nothing
-        level = known[pair.positions(*base)]
-        table[INTERCEPT] += level
-        cells -= level
-        for side, name in enumerate(pair.names):
-            if name in columns:
-                values = [np.arange(len(columns[name])) if one == side else base[one] for one in (0, 1)]
-                change = known[pair.positions(*values)] - level
-                columns[name] += change
-                cells -= 0.0 if pair.n_hashes else change[pair.parts()[side]]
-            elif gap := gaps.get(name):  # its indicator gets the step from the bin of the mean to that of a gap
-                ends = [gap.bins if one == side else base[one] for one in (0, 1)]
-                step = np.diff(known[pair.positions(*ends)], axis=0)[0]
-                table[gap.feature] += step
-                if not pair.n_hashes:
-                    cells[pair.parts()[side] == gap.bins[1]] -= step
-    for name, own in columns.items():
-        table[INTERCEPT] += own[positions[name]]
-        own -= own[positions[name]].copy()
     return table

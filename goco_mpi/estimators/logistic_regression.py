@@ -25,6 +25,7 @@ from goco_mpi.estimators.linear_model import LinearModel
 from goco_mpi.estimators.row_offsets import RowOffsets
 from goco_mpi.linear.objectives import LinearLoss, Logistic, Softmax
 from goco_mpi.linear.objectives.passes import MAX_OUTPUTS, MIN_GROUP
+from goco_mpi.linear.scores import predicted_classes
 
 
 @dataclass(eq=False, repr=False)
@@ -202,8 +203,7 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
         if len(getattr(self, "classes_", ())) > MIN_GROUP and offset is None and has_own_outputs:
             numbers = self._most_probable(new_features(self, X))
         else:
-            outputs = self._decisions(X, offset)
-            numbers = (outputs > 0).astype(np.intp) if outputs.ndim == 1 else outputs.argmax(axis=1)
+            numbers = predicted_classes(self._decisions(X, offset))
         found: NDArray[Any] = self.classes_[numbers]
         return found
 

@@ -24,6 +24,7 @@ from goco_mpi.linear import objectives
 from goco_mpi.linear.covariance import Covariance
 from goco_mpi.linear.objectives.passes import MAX_OUTPUTS
 from goco_mpi.linear.preparation import Preparation
+from goco_mpi.linear.scores import predicted_classes
 from goco_mpi.record import fit_directory
 from goco_mpi.record.checkpoint_files import has_one_solver
 from goco_mpi.record.endings import UNFINISHED
@@ -139,7 +140,7 @@ class TrainedModel:
 
     def classes(self, outputs: NDArray[np.float64]) -> NDArray[np.intp]:
         """Return the position of the most probable class of each row."""
-        return (outputs > 0.0).astype(np.intp) if outputs.ndim == 1 else outputs.argmax(axis=1)
+        return predicted_classes(outputs)
 
     def probabilities(self, outputs: NDArray[np.float64]) -> NDArray[np.float64]:
         """Return the probability of each class, shape (n_rows, n_classes)."""

@@ -1,4 +1,4 @@
-"""The baseline of all scores: the best model without features, which is a constant plus the offsets.
+"""What all scores share: the class of an output, and the baseline, which is the best constant plus the offsets.
 
 `best_constant` needs the rows in memory. A `Spread` gives its loss from one pass over rows that come in parts.
 """
@@ -15,11 +15,24 @@ import numpy as np
 from goco_mpi.pieces.sums import Computation, Sum, Sums, agreed, computed_alone
 
 if TYPE_CHECKING:
+    from numpy.typing import NDArray
+
     from goco_mpi.compute.vectors import Array
     from goco_mpi.linear.objectives import Objective
 
 MAX_STEPS, LAST_STEP = 200, 1e-11
 """The search for the best intercept ends after so many steps, or with one of this relative size."""
+
+
+def predicted_classes(outputs: Array) -> NDArray[np.intp]:
+    """Return the position of the most probable class of each row, and of two equal ones the first.
+
+    Examples
+    --------
+    >>> predicted_classes(np.array([-1.0, 0.0, 2.0])).tolist(), predicted_classes(np.array([[0.0, 3.0, 3.0]])).tolist()
+    ([0, 0, 1], [1])
+    """
+    return (outputs > 0.0).astype(np.intp) if outputs.ndim == 1 else outputs.argmax(axis=1)
 
 
 def best_constant(

@@ -16,10 +16,11 @@ from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import InputError, shell_word
-from goco_mpi.estimators.contrasts import INTERCEPT, changes
+from goco_mpi.estimators.contrasts import INTERCEPT
 from goco_mpi.record.fit_directory import is_fit
 from goco_mpi.record.run_directory import PREPARATION, read_run
 from goco_mpi.report import coefficients
+from goco_mpi.report.base_row import changes
 from goco_mpi.report.console import print_table, printable
 
 MAX_SHOWN, MAX_DRAWN, FEW_VALUES = 25, 15, 4

@@ -6,6 +6,7 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives.base import Objective
+from goco_mpi.linear.scores import predicted_classes
 
 MAX_EXPONENT = 700.0
 """Exponents are limited to this value, for which exp does not overflow yet."""
@@ -49,5 +50,4 @@ class Logistic(Objective):
         return np.asarray(odds / (1.0 + odds) ** 2)
 
     def _scores(self, outputs: Array, targets: Array) -> Array | None:
-        is_right = np.where(targets > 0.0, outputs > 0.0, outputs <= 0.0)  # an output of 0 predicts the first class
-        return is_right.astype(np.float64)
+        return np.asarray(predicted_classes(outputs) == (targets > 0.0), dtype=np.float64)

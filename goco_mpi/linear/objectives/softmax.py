@@ -7,6 +7,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives.base import Objective
+from goco_mpi.linear.scores import predicted_classes
 
 
 class Softmax(Objective):
@@ -73,4 +74,4 @@ class Softmax(Objective):
         return super().nearest(outputs, earlier + common, reach)
 
     def _scores(self, outputs: Array, targets: Array) -> Array | None:
-        return np.asarray(outputs.argmax(axis=1) == targets, dtype=np.float64)
+        return np.asarray(predicted_classes(outputs) == targets, dtype=np.float64)
