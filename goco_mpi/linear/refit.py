@@ -201,7 +201,7 @@ def score_and_refit(
         solution, chosen = yield from _fit_training_rows(training, plan, held_out, state.fit, of_score, of_fit)
         loss, weight = state.fit.loss(), 1.0 if refit.is_per_weight else held_out.share
         params, training_loss = yield from agreed((solution.params, None if loss is None else loss / weight))
-        model = yield from scored_params(_penalised(training, plan, chosen), params)
+        model, _ = yield from scored_params(_penalised(training, plan, chosen), params)
         test = yield from held_out.scores(problem, model)
         state = replace(state, test=test, training_loss=training_loss, chosen=chosen)
         state = yield from _with_last_fit(_penalised(problem, plan, chosen), state, params)

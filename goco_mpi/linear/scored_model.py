@@ -21,53 +21,55 @@ from goco_mpi.linear.without_events import is_unbounded, lacking, n_outcomes, ou
 from goco_mpi.pieces.sums import Sum, Sums, agreed
 from goco_mpi.pieces.terms import Term
 
+Groups = NDArray[np.int32]
+"""The groups of nested columns, as in `Preparation.category_groups`."""
 
-def scored_params(training: Problem, params: Array) -> Sums[Array]:
-    """Return the parameters to score, given the solution of a problem in which held-out rows have the weight 0."""
+
+def scored_params(training: Problem, params: Array, nested: Groups | None = None) -> Sums[tuple[Array, Groups | None]]:
+    """Return the parameters to score, given the solution of a problem in which held-out rows have the weight 0.
+
+    Also return the ``nested`` groups, once they are known. They save the search for the next fit to the same rows.
+    """
     prepared = training.preparation
     if prepared is None or prepared.category_starts is None:
-        return params
+        return params, nested
     if not (is_weak(training) or prepared.category_groups is not None or prepared.category_bins is not None):
-        return params
-    own = yield from own_preparation(training)
-    return (yield from agreed(own.final_params(params, training.objective.n_outputs)))
+        return params, nested
+    own, nested = yield from own_preparation(training, nested)
+    return (yield from agreed(own.final_params(params, training.objective.n_outputs))), nested
 
 
-def own_preparation(training: Problem) -> Sums[Preparation]:
-    """Return the preparation of a table with categories for the rows that have a weight, and for this penalty."""
-    prepared, objective = cast("Preparation", training.preparation), training.objective
-    weights, counts = yield from _rows_of_categories(training, prepared, by_outcome=is_weak(training))
+def own_preparation(training: Problem, nested: Groups | None = None) -> Sums[tuple[Preparation, Groups | None]]:
+    """Return the preparation for the rows that have a weight and for this penalty, and the ``nested`` groups."""
+    prepared, objective, by_outcome = cast("Preparation", training.preparation), training.objective, is_weak(training)
+    weights, counts = yield from _rows_of_categories(training, prepared, by_outcome)
     sizes = counts.sum(axis=1)
     if not prepared.sizes_are_rows:
         sizes = np.where(sizes > 0.0, weights / objective.unit_weight, 0.0)
     has_all_classes = objective.is_regression or counts.any(axis=0).all()
-    lacks = is_weak(training) and has_all_classes and lacking(counts, objective.is_regression).any()
+    lacks = by_outcome and has_all_classes and lacking(counts, objective.is_regression).any()
     prepared = replace(prepared, category_counts=counts if lacks else None)
-    return (yield from _with_nested_columns(training, prepared, sizes)).with_sizes(sizes)
-
-
-def _with_nested_columns(training: Problem, prepared: Preparation, sizes: Array) -> Sums[Preparation]:
-    """Return the preparation with the groups of these rows. Those of pairs do not depend on the rows."""
-    kinds, groups = prepared.category_kinds, prepared.category_groups
-    if kinds is None:
-        return prepared
+    if (kinds := prepared.category_kinds) is None:
+        return prepared.with_sizes(sizes), nested
 
     def blocks(piece: int) -> Iterator[tuple[NDArray[Any], Array]]:
         rows = training.read(piece)
         return category_blocks(prepared, rows, np.arange(rows.n_rows))
 
-    links = yield from nested_links(prepared, blocks, (sizes > 0.0) | np.isin(kinds, (Category.BIN, Category.HASH)))
-    found = groups_of(links, sizes)
-    if groups is not None:
-        is_of_pair = kinds[np.asarray(prepared.category_starts)[groups[0]]] == Category.COMBINATION
-        found = np.hstack([groups[:, is_of_pair], found])
-    return replace(prepared, category_groups=found if found.size else None)
+    if lacks and nested is None:
+        is_known = (sizes > 0.0) | np.isin(kinds, (Category.BIN, Category.HASH))
+        nested = groups_of((yield from nested_links(prepared, blocks, is_known)), sizes)
+    groups = np.empty((3, 0), np.int32) if prepared.category_groups is None else prepared.category_groups
+    groups = groups[:, kinds[np.asarray(prepared.category_starts)[groups[0]]] == Category.COMBINATION]
+    if lacks and nested is not None:
+        groups = np.hstack([groups, nested])
+    return replace(prepared, category_groups=groups if groups.size else None).with_sizes(sizes), nested
 
 
 def is_weak(problem: Problem) -> bool:
-    """Return whether the penalty on categories, as the user has given it, is too weak for values without events."""
-    objective = problem.objective
-    feature = int(np.asarray(cast("Preparation", problem.preparation).category_starts)[0])
+    """Return whether the penalty, as the user has given it, is too weak for values without events."""
+    objective, starts = problem.objective, cast("Preparation", problem.preparation).category_starts
+    feature = 0 if starts is None else int(starts[0])
     penalty, settings, place = objective.penalty, objective.settings, feature * objective.n_outputs
     scale = 1.0 if settings is None or settings.scales is None else settings.scales[feature]
     strength = penalty.l2[place] / scale**2 + (0.0 if penalty.l1 is None else penalty.l1[place] / scale)

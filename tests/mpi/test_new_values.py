@@ -201,11 +201,14 @@ def test_a_new_postcode_gets_the_rate_of_its_region_after_a_weak_penalty_was_cho
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(("weight", "is_weak"), [(1e-3, True), (1e3, False)])
-def test_a_chosen_penalty_is_weak_beside_the_weights(session, trained, weight, is_weak):
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(
+    ("weight", "l1", "strength", "is_weak"), [(1e-3, 0.0, 1e-2, True), (1e3, 0.0, 1e-5, False), (1, 8e-5, 8e-5, False)]
+)
+def test_a_chosen_penalty_is_as_weak_as_a_fixed_one(session, trained, weight, l1, strength, is_weak):
     session.from_root(lambda: postcodes().assign(w=weight).to_csv("t.csv", index=False))
-    data, model = {"source": "t.csv", "target": "y", "weights": "w", "test_fraction": 0.0}, {"kind": "poisson"}
-    strength, path = 1e-2 if is_weak else 1e-5, {"penalty": "l2", "weights_are_counts": False, "folds": 2}
+    data = {"source": "t.csv", "target": "y", "weights": "w", "test_fraction": 0.0}
+    model, path = {"kind": "poisson", "l1": l1}, {"penalty": "l2", "weights_are_counts": False, "folds": 2}
     goco.train({"edition": 3, "data": data, "model": model | {"l2": strength}}, out="fixed")
     found = goco.train({"edition": 3, "data": data, "model": model, "path": path | {"values": [strength]}}, out="path")
     assert ("have no events" in found.message) == is_weak

@@ -18,7 +18,7 @@ from goco_mpi.linear.paths.division import Division
 from goco_mpi.linear.paths.plan import PathPlan, PathScores, ScoredFit
 from goco_mpi.linear.paths.scoring import held_out_scores
 from goco_mpi.linear.problem import Problem
-from goco_mpi.linear.scored_model import scored_params
+from goco_mpi.linear.scored_model import Groups, scored_params
 from goco_mpi.linear.solvers.state import Solution
 from goco_mpi.pieces.sums import Sums, agreed
 
@@ -37,10 +37,10 @@ def with_strength(rows: Problem, plan: PathPlan, strength: float, l1_ratio: floa
 
 def fold_of(
     problem: Problem, plan: PathPlan, division: Division, fold: int
-) -> tuple[Problem, Callable[[Objective, Solution], Sums[ScoredFit]]]:
+) -> tuple[Problem, Callable[..., Sums[tuple[ScoredFit, Groups | None]]]]:
     """Return the training rows of a fold, and a function that scores a fit with the objective that it has minimised.
 
-    These rows share the features of all rows.
+    These rows share the features of all rows. The function passes on the nested groups of `scored_params`.
     """
     parts = functools.partial(division.parts, problem, plan, fold)
 
@@ -54,13 +54,15 @@ def fold_of(
             return problem.read(piece).changed(weights=weights, l2_weight=0.0)
         return replace(problem.read(piece), weights=weights, l2_weight=0.0).chosen(np.flatnonzero(weights))
 
-    def score(objective: Objective, solution: Solution) -> Sums[ScoredFit]:
+    def score(
+        objective: Objective, solution: Solution, nested: Groups | None = None
+    ) -> Sums[tuple[ScoredFit, Groups | None]]:
         params = yield from agreed(solution.params)
         model = params
         if division.scores_models:
-            model = yield from scored_params(training.with_objective(objective), params)
+            model, nested = yield from scored_params(training.with_objective(objective), params, nested)
         fit = yield from _scored(scored_rows, of_all, plan, solution, model)
-        return replace(fit, params=params) if plan.keeps_params else fit
+        return replace(fit, params=params) if plan.keeps_params else fit, nested
 
     of_all = None if plan.scorer is None else np.concatenate([parts(piece)[1] for piece in range(problem.n_pieces)])
     training, scored_rows = (problem.with_rows(functools.cache(rows)) for rows in (trained, held_out))

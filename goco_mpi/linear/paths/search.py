@@ -22,6 +22,7 @@ from goco_mpi.linear.paths.fold_fits import chosen_problem, fold_of, with_streng
 from goco_mpi.linear.paths.plan import PathPlan, PathScores
 from goco_mpi.linear.paths.strengths import strengths_of
 from goco_mpi.linear.problem import Columns, Problem
+from goco_mpi.linear.scored_model import Groups
 from goco_mpi.linear.solvers.solver import minimize
 from goco_mpi.linear.solvers.start import Start
 from goco_mpi.linear.solvers.state import InterimResult, Solution, SolverState, Watch
@@ -49,6 +50,8 @@ class PathState(InterimResult):
         The parameters of the last scored fit, if it has the same fold and ratio.
     few_rows : Condensed or None
         They stand for the training rows of this fold.
+    nested : ndarray or None
+        The groups of the nested columns in these rows, after the first fit that needed them.
     best : ndarray or None
         Those of the best penalty so far, in the last fold.
     columns : Columns or None
@@ -64,6 +67,7 @@ class PathState(InterimResult):
     few_rows: Condensed | None = None
     best: Array | None = None
     columns: Columns | None = None
+    nested: Groups | None = None
 
     @classmethod
     def first(cls, params: Array) -> PathState:
@@ -154,14 +158,16 @@ def choose_penalty(
         nonlocal state, scores
         training, score = fold_of(problem, plan, division, fold)
         if isinstance(state.solver, Start) and not len(scores.fits) % scores.strengths.size:
-            state = replace(state, few_rows=(yield from condensed(penalised(training, len(scores.fits)))))
+            few_rows = yield from condensed(penalised(training, len(scores.fits)))
+            state = replace(state, few_rows=few_rows, nested=None)
         training = training if state.few_rows is None else state.few_rows.problem(training)
 
         while True:
             number = len(scores.fits)
             fitted = penalised(training, number)
             solution = yield from minimize(fitted, state.solver, plan.tolerance, plan.max_passes, on_folds)
-            scores = replace(scores, fits=(*scores.fits, (yield from score(fitted.objective, solution))))
+            scored, nested = yield from score(fitted.objective, solution, state.nested)
+            scores, state = replace(scores, fits=(*scores.fits, scored)), replace(state, nested=nested)
             if fold == plan.folds.n_folds - 1 and scores.place(number)[1:] == scores.best():
                 state = replace(state, best=solution.params)
             if scores.is_scored:
@@ -178,13 +184,14 @@ def choose_penalty(
         training, score = fold_of(problem, replace(plan, criterion="loss", scorer=None), division, fold)
         fitted = with_strength(training, plan, scores.probes[0], scores.chosen()[1], scores.shares[fold])
         solution = yield from minimize(fitted, state.solver, plan.tolerance, PROBE_PASSES, on_folds)
-        scores = yield from agreed(range_check.after_probe(scores, (yield from score(fitted.objective, solution)).loss))
+        scored, _ = yield from score(fitted.objective, solution)
+        scores = yield from agreed(range_check.after_probe(scores, scored.loss))
         yield from begin_again()
 
     while not scores.is_complete:
         yield from probe_fold(len(scores.probed)) if scores.probes else score_fold(scores.place(len(scores.fits))[0])
 
-    state = replace(state, few_rows=None, best=None)
+    state = replace(state, few_rows=None, nested=None, best=None)
     if not (scores.has_numbers("loss").any() and np.isfinite(scores.total("score")).any()):
         raise ArgumentError(NO_SCORE)
     whole = chosen_problem(problem, plan, scores)

@@ -96,7 +96,8 @@ def search(
         fold, _, place = scores.place(number)
         training = fitted(number)
         solution = yield from minimize(training, state.solver, rough, plan.max_passes, on_folds)
-        scores = replace(scores, fits=(*scores.fits, (yield from folds(fold)[1](training.objective, solution))))
+        scored, _ = yield from folds(fold)[1](training.objective, solution)
+        scores = replace(scores, fits=(*scores.fits, scored))
         best = solution.params if scores.is_scored and scores.best()[1] == place else state.best
         if scores.is_scored:
             scores = yield from agreed(_extended(scores, plan.most_strengths))

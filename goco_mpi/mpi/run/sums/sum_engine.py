@@ -165,15 +165,14 @@ class SumEngine(Engine):
         if (strength := strength_of(path)) is None:
             return False
         from goco_mpi.linear.paths.path_run import PathRun
-        from goco_mpi.linear.without_events import WEAK_PENALTY
+        from goco_mpi.linear.scored_model import is_weak
 
         local, computation = self.problem.local, self.rank.computation
         assert isinstance(local, RowObjective) and isinstance(computation, PathRun)
         local.objective.penalty = computation.penalty(strength)
-        prepared = cast(
-            "Problem", self.rank.context.terms
-        ).preparation  # a provisional record may have changed the other
-        if prepared is not None and strength / local.objective.unit_weight >= WEAK_PENALTY:
+        problem = cast("Problem", self.rank.context.terms).with_objective(local.objective)
+        prepared = problem.preparation  # a provisional record may have changed that of the local objective
+        if prepared is not None and not is_weak(problem):
             prepared = dataclasses.replace(prepared, warning=None, category_counts=None)
         local.preparation = prepared
         return prepared is not None and prepared.category_counts is not None
@@ -183,7 +182,7 @@ class SumEngine(Engine):
         from goco_mpi.linear.scored_model import own_preparation
 
         problem = cast("Problem", self.rank.context.terms)
-        self.problem.local.preparation = summed(self.session, lambda: own_preparation(problem), own_pieces)
+        self.problem.local.preparation, _ = summed(self.session, lambda: own_preparation(problem), own_pieces)
 
     def _with_solver(self, outcome: Outcome, path: dict[str, Any] | None, covariance: Covariance | None) -> Outcome:
         """Return the outcome with the path and the covariance. A chosen penalty is not judged for overfitting."""
