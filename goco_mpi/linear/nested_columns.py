@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -26,7 +26,7 @@ from goco_mpi.pieces.terms import SparseTerm
 Numbers = NDArray[np.integer[Any]]
 Link = tuple[int, Numbers, Numbers]
 """The place of an inner column, its features and those of one outer column, and the group of each."""
-BLOCK_ROWS, BLOCK_EDGES = 1 << 16, 1 << 20
+BLOCK_ROWS, BLOCK_EDGES, NODES_AT_ONCE = 1 << 16, 1 << 20, 1 << 20
 SAMPLED_ROWS = 15
 """Rows of each outer value in the first round. They show of most columns that they are crossed."""
 DIGIT_BITS, SPACING = 6, 16
@@ -71,52 +71,93 @@ def nested_links(
     places.sort(key=lambda place: -len(features[place]))
     may_be_inner = [lacks[own].any() and kinds[own[0]] != Category.HASH for own in features]
     positions = functools.cache(lambda piece: np.concatenate([own for own, _ in blocks(piece)]))
-    links: list[Link] = []
-    for n_wider, outer in enumerate(places):
-        if inners := [place for place in places[:n_wider] if may_be_inner[place]]:
-            links += yield from _links_with(outer, inners, starts, features, counts.sum(axis=1), positions)
-    return sorted(links, key=lambda link: places.index(link[0]))
+    inners = {outer: [one for one in places[:k] if may_be_inner[one]] for k, outer in enumerate(places)}
+    outers, n_rows, links = [outer for outer in places if inners[outer]], counts.sum(axis=1), {}
+    n_at_once = 1 + NODES_AT_ONCE // len(kinds)
+    for first in range(0, len(outers), n_at_once):
+        batch = outers[first : first + n_at_once]
+        graphs = [_Graph.of(outer, inners[outer], starts, features, n_rows) for outer in batch]
+        for graph in (yield from _completed(graphs, positions)):
+            for inner, copy in zip(graph.inners.tolist(), graph.copies, strict=True):
+                nodes = np.append(graph.firsts[inner] + features[inner] - starts[inner], copy + graph.values)
+                members = np.append(features[inner], features[graph.outer])
+                links[inner, graph.outer] = inner, members, graph.labels[nodes]
+    return [links[pair] for pair in itertools.combinations(places, 2) if pair in links]
 
 
-def _links_with(
-    outer: int,
-    inners: list[int],
-    starts: Numbers,
-    features: Sequence[Numbers],
-    n_rows: Array,
-    positions: Callable[[int], Numbers],
-) -> Sums[list[Link]]:
-    """Return the links of one outer column. Its nodes are its values, once for each inner one, then all features."""
-    width, values = starts[outer + 1] - starts[outer], features[outer] - starts[outer]
-    copies, n_copied = width * np.arange(len(inners)), int(width * len(inners))
-    places, labels = np.array(inners), np.arange(n_copied + starts[-1], dtype=np.int32)
-    strides = 1 + n_rows[starts[outer] : starts[outer + 1]].astype(np.intp) // SAMPLED_ROWS
+class _Graph(NamedTuple):
+    """The graph of an outer column. Its nodes are a copy of its values for each inner one, and then all features.
 
-    def proposed(labels: Numbers, places: Numbers, copies: Numbers, is_sample: bool, piece: int) -> tuple[Any, Any]:
-        rows, own = positions(piece), labels
+    Attributes
+    ----------
+    outer : int
+    inners, copies : ndarray of shape (n_inners,)
+        The places of the columns that may have several groups with it, and the first node of the copy for each.
+    firsts : ndarray of shape (n_columns,)
+        The node of the first feature of each column.
+    values : ndarray
+        The positions of the known values of the outer column.
+    strides : ndarray
+        For each position the distance of the rows in the sample.
+    labels : ndarray of shape (n_nodes,)
+    """
+
+    outer: int
+    inners: Numbers
+    copies: Numbers
+    firsts: Numbers
+    values: Numbers
+    strides: Numbers
+    labels: Numbers
+
+    @classmethod
+    def of(cls, outer: int, inners: list[int], starts: Numbers, features: Sequence[Numbers], n_rows: Array) -> _Graph:
+        """Return the graph without edges."""
+        strides = 1 + n_rows[starts[outer] : starts[outer + 1]].astype(np.intp) // SAMPLED_ROWS
+        copies, nodes = len(strides) * np.arange(len(inners)), len(strides) * len(inners) + starts
+        labels = np.arange(nodes[-1], dtype=np.int32)
+        return cls(outer, np.array(inners), copies, nodes[:-1], features[outer] - starts[outer], strides, labels)
+
+    def proposed(self, rows: Numbers, is_sample: bool) -> tuple[Numbers, Numbers]:
+        """Return the labels that some rows would end, and those that would replace them."""
+        labels = self.labels
         if is_sample:
-            rows = rows[np.arange(len(rows)) % strides[rows[:, outer]] == 0]
-        for block in np.array_split(rows, 1 + len(rows) * len(places) // BLOCK_EDGES):
-            own = _joined(own, copies + block[:, [outer]], n_copied + starts[places] + block[:, places])
-        nodes = np.flatnonzero((own != labels) & (labels == np.arange(len(labels))))
-        return nodes, own[nodes]
+            rows = rows[np.arange(len(rows)) % self.strides[rows[:, self.outer]] == 0]
+        for block in np.array_split(rows, 1 + len(rows) * len(self.inners) // BLOCK_EDGES):
+            ends = self.copies + block[:, [self.outer]], self.firsts[self.inners] + block[:, self.inners]
+            labels = _joined(labels, *ends)
+        nodes = np.flatnonzero((labels != self.labels) & (self.labels == np.arange(len(labels))))
+        return nodes, labels[nodes]
 
-    for round_ in itertools.count():
-        of_pieces = functools.cache(functools.partial(proposed, labels, places, copies, round_ == 0))
-        nodes, lowest = yield from _lowest(of_pieces, len(labels), n_copied)
-        labels = _joined(labels, nodes, lowest)
-        is_split = np.ptp(labels[copies[:, None] + values], axis=1) > 0
-        places, copies = places[is_split], copies[is_split]
-        if not len(places) or (round_ and not len(nodes)):
-            break
-    return [
-        (
-            place,
-            np.append(features[place], features[outer]),
-            labels[np.append(n_copied + features[place], copy + values)],
-        )
-        for place, copy in zip(places.tolist(), copies, strict=True)
-    ]
+    def joined(self, first: Numbers, second: Numbers) -> _Graph:
+        """Return the graph with further edges, and without the inner columns that have a single group."""
+        labels = _joined(self.labels, first, second)
+        is_split = np.ptp(labels[self.copies[:, None] + self.values], axis=1) > 0
+        return self._replace(inners=self.inners[is_split], copies=self.copies[is_split], labels=labels)
+
+
+def _completed(graphs: list[_Graph], positions: Callable[[int], Numbers]) -> Sums[list[_Graph]]:
+    """Return the graphs that have several groups with all rows. They share their sums."""
+
+    def proposed(graphs: list[_Graph], offsets: Numbers, is_sample: bool, piece: int) -> tuple[Numbers, Numbers]:
+        nodes, labels = zip(*(graph.proposed(positions(piece), is_sample) for graph in graphs), strict=True)
+        return np.concatenate(list(map(np.add, offsets, nodes))), np.concatenate(labels)
+
+    complete, is_sample = [], True
+    while graphs:
+        offsets = np.cumsum([0, *(len(graph.labels) for graph in graphs)])
+        of_pieces = functools.cache(functools.partial(proposed, graphs, offsets, is_sample))
+        bound = max(int(graph.copies[-1]) + len(graph.strides) for graph in graphs)
+        nodes, lowest = yield from _lowest(of_pieces, int(offsets[-1]), bound)
+        changed = []
+        for graph, (start, stop) in zip(graphs, itertools.pairwise(offsets), strict=True):
+            own = slice(*np.searchsorted(nodes, [start, stop]))
+            if is_sample or own.start < own.stop:
+                changed.append(graph.joined(nodes[own] - start, lowest[own]))
+            else:
+                complete.append(graph)
+        graphs, is_sample = [graph for graph in changed if len(graph.inners)], False
+    return complete
 
 
 def _joined(labels: Numbers, first: Numbers, second: Numbers) -> Numbers:

@@ -7,6 +7,7 @@ import pytest
 import scipy.sparse as sp
 
 from goco_mpi.data import standardize
+from goco_mpi.linear import nested_columns
 from goco_mpi.linear.nested_columns import category_blocks, nested_links
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.preparation import Category, Preparation
@@ -44,7 +45,9 @@ def right_groups(positions):
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_groups_are_those_of_all_rows(seed):
+def test_groups_are_those_of_all_rows(monkeypatch, seed):
+    monkeypatch.setattr(nested_columns, "NODES_AT_ONCE", [0, 1000, 10**6][seed % 3])
+    monkeypatch.setattr(nested_columns, "BLOCK_EDGES", 300)
     rng = np.random.default_rng(seed)
     n_rows, n_regions = rng.choice([200, 1500]), rng.choice([3, 70, 150])
     postcode = rng.geometric(0.004, n_rows)
@@ -65,9 +68,9 @@ def test_a_chain_through_many_pieces_takes_few_sums():
     assert n_sums <= 30
 
 
-def test_crossed_columns_take_one_round_on_a_sample():
+def test_crossed_columns_take_one_sum_on_a_sample():
     positions = np.random.default_rng(0).integers([9, 8, 7], size=(5000, 3))
-    assert found_groups(positions, np.arange(5000) % 4) == ({}, 2)
+    assert found_groups(positions, np.arange(5000) % 4) == ({}, 1)
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """Fits with infinite coefficients converge, and what training has not seen falls back on what it has."""
 
 from pathlib import Path
+from unittest import mock
 
 import numpy as np
 import pandas as pd
@@ -9,6 +10,7 @@ import pytest
 import goco_mpi as goco
 from goco_mpi.cli.main import main
 from goco_mpi.data import readers
+from goco_mpi.linear import scored_model
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
 
@@ -213,6 +215,25 @@ def test_a_chosen_penalty_is_as_weak_as_a_fixed_one(session, trained, weight, l1
     found = goco.train({"edition": 3, "data": data, "model": model, "path": path | {"values": [strength]}}, out="path")
     assert ("have no events" in found.message) == is_weak
     np.testing.assert_allclose(*(goco.load_model(one).predict(NEW_POSTCODES) for one in ("path", "fixed")), rtol=1e-5)
+
+
+@pytest.mark.medium
+def test_a_path_searches_each_fold_once_for_nested_columns_also_if_it_is_resumed(session, trained, monkeypatch):
+    session.from_root(lambda: postcodes().to_csv("t.csv", index=False))
+    data = {"source": "t.csv", "target": "y", "test_fraction": 0.0}
+    tables = {"edition": 3, "data": data, "model": {"kind": "poisson"}, "checkpoint": {"every": 1}}
+    tables["path"] = {"penalty": "l2", "values": [1.0, 1e-5, 1e-6, 1e-7], "folds": 2}
+    monkeypatch.setattr(scored_model, "nested_links", searches := mock.Mock(wraps=scored_model.nested_links))
+    whole = goco.train(tables, out="whole")
+    assert searches.call_count <= 3  # the last one is for the saved model
+    n_scored = 0
+    for rounds in range(10, whole.nit, 10):
+        n_scored = goco.train(tables | {"rounds": rounds}, out="out", resume=True).path["scored"]
+        if n_scored >= 2:
+            break
+    assert n_scored in (2, 3)
+    resumed = goco.train(tables, out="out", resume=True)
+    np.testing.assert_allclose(resumed.path["losses"], whole.path["losses"], rtol=1e-6)
 
 
 def test_a_rare_class_does_not_hide_the_columns_of_a_new_combination():
