@@ -200,6 +200,8 @@ def test_a_new_postcode_gets_the_rate_of_its_region_after_a_weak_penalty_was_cho
         goco.train({"edition": 3, "data": data, "model": model, "path": path}, out="out")
     for model in [*models, goco.load_model("out")]:
         np.testing.assert_allclose(model.predict(NEW_POSTCODES), table.groupby("region").y.mean(), rtol=0.1)
+    with np.load("out/preparation.npz") as stored:
+        assert "category_groups" in stored and "category_kinds" not in stored
 
 
 @pytest.mark.medium

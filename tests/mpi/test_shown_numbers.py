@@ -13,7 +13,7 @@ import re
 import numpy as np
 import pandas as pd
 import pytest
-from drawn_tables import POWERS, STRENGTHS, drawn, fitted, model_keys, total_weight, train, write
+from drawn_tables import POWERS, STRENGTHS, Case, drawn, fitted, model_keys, total_weight, train, write
 
 import goco_mpi as goco
 from goco_mpi.cli.main import main
@@ -116,6 +116,10 @@ def test_shown_coefficients_are_changes_of_the_predictions(session, folder, seed
     session.from_root(lambda: write(case.table, case.data["source"]))
     train(case)
     session.barrier()
+    assert_shown(folder, case)
+
+
+def assert_shown(folder, case):
     model, shown = goco.load_model("out"), effects.shown_of(folder / "out")
     said = re.search(r"relative to (.*)\. For another", " ".join(shown.notes))
     of_slopes = re.findall(r"slope of (\w+) .*? Their base is (.*?[])])\.", " ".join(shown.notes))
@@ -179,16 +183,23 @@ def scores_of_new_model(session, case, trained, scored, keys):
         session.from_root(functools.partial(write, case.table[case.table.key.isin(own)], files[part]))
     data = case.data | {"source": files["trained"], "test_fraction": 0.0, "standardize": case.entry == "scaled run"}
     goco.train({"edition": 3, "data": data, "model": keys}, out="new", force=True)
+    return printed_scores(session, "new", files["scored"])
+
+
+def printed_scores(session, directory, file):
     session.barrier()
     with contextlib.redirect_stdout(io.StringIO()) as printed:
-        assert main(["score", "new", files["scored"], "--json"]) == 0
+        assert main(["score", directory, file, "--json"]) == 0
     return json.loads(session.comm.bcast(printed.getvalue()))["model"]
 
 
 @pytest.mark.variants(8)
 @SEEDS
 def test_the_test_score_is_that_of_a_model_without_the_test_rows(session, folder, seed):
-    case, by = with_keys(seed)
+    assert_test_score(session, folder, *with_keys(seed))
+
+
+def assert_test_score(session, folder, case, by):
     case = case._replace(entry=case.entry if case.entry.endswith("run") else "run")
     session.from_root(lambda: write(case.table, case.data["source"]))
     result = train(case._replace(data=case.data | {by: "key", "test_fraction": 0.25}))
@@ -198,11 +209,28 @@ def test_the_test_score_is_that_of_a_model_without_the_test_rows(session, folder
     if keys.pop("search", False):  # its penalty stands beside the summed loss
         share = total_weight(case._replace(table=case.table[case.table.key != tested])) / total_weight(case)
         keys["l2"] = result.path["chosen"] / share
-    right = scores_of_new_model(session, case, sizes.index.drop(tested), [tested], keys)
+    assert_recorded(record, scores_of_new_model(session, case, sizes.index.drop(tested), [tested], keys), case)
+
+
+def assert_recorded(record, right, case):
     score = next(right[name] for name in ("accuracy", "r2", "d2") if name in right)
     assert record["test_score"] == approx(score), case[:4]
     if "log_loss" in right:
         assert record["test_log_loss"]["model"] == approx(right["log_loss"]), case[:4]
+
+
+@pytest.mark.variants(3)
+@pytest.mark.parametrize("seed", range(40))
+def test_the_test_score_and_the_coefficients_of_goco_are_those_of_its_saved_model(session, folder, seed):
+    case, _ = with_keys(seed)
+    case, latest = case._replace(penalty="l2" if seed % 2 else "weak"), f"latest {case.data['source']}"
+    session.from_root(lambda: (write(case.table, case.data["source"]), write(case.table[case.table.key == 2], latest)))
+    data = case.data | {"time": "key", "test_fraction": 0.25, "standardize": case.entry == "scaled run"}
+    method = {"kind": "goco", "preconditioned": True, "average": True}
+    goco.train({"edition": 4, "rounds": 60, "data": data, "model": model_keys(case), "method": method}, out="out")
+    right = printed_scores(session, "out", latest)
+    assert_recorded(read_run(folder / "out").run["result"], right, case)
+    assert_shown(folder, case._replace(table=case.table[case.table.key < 2]))
 
 
 @pytest.mark.variants(8)
@@ -247,3 +275,16 @@ def test_rare_cases_have_the_right_test_score(session, folder, seed):
 @pytest.mark.parametrize("seed", [192, 90, 47], ids=["regions in a fit", "regions in a run", "an empty bin"])
 def test_rare_cases_have_the_right_loss_of_a_fold(session, seed):
     test_the_loss_of_a_fold_is_that_of_a_model_without_its_rows(session, seed)
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("is_nested", [True, False], ids=["a town without events", "a region"])
+def test_a_value_of_the_test_rows_makes_no_groups_in_the_scored_model(session, folder, is_nested):
+    """All test rows have new towns."""
+    rng, key = np.random.default_rng(0), np.repeat(range(3), KEY_SIZES)
+    town = rng.integers(6, size=len(key)) + 6 * (key == 2)
+    region = np.minimum(town % 6, 2) if is_nested else np.where(key == 2, 2, rng.integers(2, size=len(key)))
+    y = rng.poisson(np.exp(region + np.sin(town))) * (town != (6 if is_nested else 0))
+    table = pd.DataFrame({"town": [f"t{k}" for k in town], "region": [f"r{k}" for k in region], "y": y, "key": key})
+    data = {"source": "t.csv", "target": "y", "ignore": ["key"]}
+    assert_test_score(session, folder, Case("poisson", "none", "run", data, table), "time")
