@@ -57,10 +57,9 @@ def with_groups(
     """
     if not encoding.categorical:
         return prepared
-    are_rows, kinds = np.array(True) if unit_weight is None else None, None if is_positive else _kinds(encoding)
-    prepared = replace(
-        prepared, category_starts=np.array(encoding.starts), category_kinds=kinds, sizes_are_rows=are_rows
-    )
+    starts, kinds = np.array(encoding.starts), None if is_positive else _kinds(encoding)
+    are_rows = np.array(True) if unit_weight is None else None
+    prepared = replace(prepared, category_starts=starts, category_kinds=kinds, sizes_are_rows=are_rows)
 
     def blocks(part: tuple[WeightedRows, Rows]) -> Iterator[tuple[NDArray[Any], Array]]:
         return category_blocks(prepared, part[0], np.r_[part[1]])
@@ -97,10 +96,8 @@ def with_groups(
 def _kinds(encoding: Encoding) -> NDArray[np.int8]:
     """Return `Preparation.category_kinds`."""
     n_bins = {bins.name: len(bins.upper_edges) for bins in encoding.bins}
-    found, n_single = (
-        np.full(encoding.n_features, Category.WORD, np.int8),
-        len(encoding.categorical) - len(encoding.pairs),
-    )
+    n_single = len(encoding.categorical) - len(encoding.pairs)
+    found = np.full(encoding.n_features, Category.WORD, np.int8)
     for column, start in zip(encoding.categorical[:n_single], encoding.starts, strict=False):
         found[start : start + n_bins.get(column.name, 0)] = Category.BIN
         found[start : start + column.n_hashes] = Category.HASH

@@ -53,18 +53,12 @@ def with_lacking_outcomes(prepared: Preparation, model: Any, data: FitInput, los
 
 
 def with_categories(prepared: Preparation, model: Any, data: FitInput, loss: LinearLoss) -> Preparation:
-    """Return the preparation of a table with the sizes and groups of its categories. Collective."""
+    """Return the preparation of a table with all that is known of its categories before the solver. Collective."""
     return with_groups(
-        prepared,
+        with_lacking_outcomes(prepared, model, data, loss),
         model.encoding_,
         data.over_parts,
         unit_weight=None if model.weights_are_counts is False else 1.0,
         has_errors=model.standard_errors is not None,
         is_positive=loss.positive,
     )
-
-
-def with_chosen_penalty(model: Any, data: FitInput, loss: LinearLoss) -> Preparation:
-    """Return the preparation that a fit would have had with this penalty from its start. Collective."""
-    prepared = with_lacking_outcomes(data.preparation, model, data, loss)
-    return prepared if prepared.category_counts is None else with_categories(prepared, model, data, loss)

@@ -156,9 +156,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
             scales = deviations(data)
             losses = [replace(loss, scales=scales) for loss in losses]
         intercept, plain = bool(self.fit_intercept), preparation_of(self, data)
-        prepared = plain
-        if plain.encoding is not None:
-            prepared = with_categories(with_lacking_outcomes(plain, self, data, losses[0]), self, data, losses[0])
+        prepared = plain if plain.encoding is None else with_categories(plain, self, data, losses[0])
         data = replace(data, preparation=prepared)
         try:
             found = self._solve(data, losses, **options)

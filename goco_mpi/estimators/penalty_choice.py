@@ -22,9 +22,9 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.fit_folds import FitArguments, FoldColumn, folds_of_scikit_learn, spread_folds
 from goco_mpi.estimators.fit_input import FitInput
-from goco_mpi.estimators.fit_preparation import with_chosen_penalty
+from goco_mpi.estimators.fit_preparation import with_lacking_outcomes
 from goco_mpi.estimators.linear_model import MAX_ITERATIONS, TOLERANCE, LinearModel, doubts
-from goco_mpi.estimators.linear_solver import TargetFit, solve
+from goco_mpi.estimators.linear_solver import TargetFit, problems_of, solve
 from goco_mpi.estimators.scorers import RowScorer, scorer_of
 from goco_mpi.estimators.table_input import is_source
 from goco_mpi.linear.objectives import LinearLoss
@@ -33,6 +33,8 @@ from goco_mpi.linear.paths.folds import Folds
 from goco_mpi.linear.paths.plan import TOLERANCE as PATH_TOLERANCE
 from goco_mpi.linear.paths.plan import PathPlan, PathScores
 from goco_mpi.linear.preparation import Preparation
+from goco_mpi.linear.scored_model import saved_preparation
+from goco_mpi.pieces.sums import Computation
 from goco_mpi.record.fit_directory import path_rules
 
 
@@ -159,13 +161,21 @@ class PenaltyChoice(LinearModel, ABC):
             scores = cast("PathScores", fit.path)
             strength, ratio = scores.chosen()
             chosen = replace(loss, l2=strength * (1.0 - ratio), l1=strength * ratio)
-            self._prepared = prepared = with_chosen_penalty(self, data, chosen)
+            self._prepared = prepared = self._prepared_for(data, chosen)
             warning = " ".join(filter(None, [*range_check.doubts(scores, plan), fit.warning])) or None
             fit = replace(fit, warning=warning, table=self._final_table(fit.table, scores))
             progress.finish(fit.table, doubts([fit], prepared), prepared)
         self.path_ = plan.summary(scores)
         self._take_scores(plan, scores)
         return [fit]
+
+    def _prepared_for(self, data: FitInput, chosen: LinearLoss) -> Preparation:
+        """Return the preparation that a fit would have had with this penalty from its start. Collective."""
+        prepared = with_lacking_outcomes(data.preparation, self, data, chosen)
+        if prepared.category_counts is None:
+            return prepared
+        problem = problems_of(replace(data, preparation=prepared), bool(self.fit_intercept))(0, chosen)
+        return data.ranks.run(Computation("saved model", partial(saved_preparation, problem)))
 
     def _final_preparation(self, data: FitInput, loss: LinearLoss, found: Sequence[TargetFit]) -> Preparation:
         return self._prepared

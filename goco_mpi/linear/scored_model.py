@@ -35,12 +35,22 @@ def scored_params(training: Problem, params: Array, nested: Groups | None = None
         return params, nested
     if not (is_weak(training) or prepared.category_groups is not None or prepared.category_bins is not None):
         return params, nested
-    own, nested = yield from own_preparation(training, nested)
+    own, nested = yield from _own_preparation(training, nested, is_scored=True)
     return (yield from agreed(own.final_params(params, training.objective.n_outputs))), nested
 
 
-def own_preparation(training: Problem, nested: Groups | None = None) -> Sums[tuple[Preparation, Groups | None]]:
-    """Return the preparation for the rows that have a weight and for this penalty, and the ``nested`` groups."""
+def saved_preparation(whole: Problem) -> Sums[Preparation]:
+    """Return the preparation that the model of a chosen penalty would have had with this penalty from the start."""
+    return (yield from _own_preparation(whole, None, is_scored=False))[0]
+
+
+def _own_preparation(
+    training: Problem, nested: Groups | None, is_scored: bool
+) -> Sums[tuple[Preparation, Groups | None]]:
+    """Return the preparation for the rows that have a weight and for this penalty, and the ``nested`` groups.
+
+    A model that ``is_scored`` stands for one that does not know the words of the other rows.
+    """
     prepared, objective, by_outcome = cast("Preparation", training.preparation), training.objective, is_weak(training)
     weights, counts = yield from _rows_of_categories(training, prepared, by_outcome)
     sizes = counts.sum(axis=1)
@@ -57,7 +67,7 @@ def own_preparation(training: Problem, nested: Groups | None = None) -> Sums[tup
         return category_blocks(prepared, rows, np.arange(rows.n_rows))
 
     if lacks and nested is None:
-        is_known = (sizes > 0.0) | np.isin(kinds, (Category.BIN, Category.HASH))
+        is_known = (sizes > 0.0) | np.isin(kinds, (Category.BIN, Category.HASH)) | (not is_scored)
         nested = groups_of((yield from nested_links(prepared, blocks, is_known)), sizes)
     groups = np.empty((3, 0), np.int32) if prepared.category_groups is None else prepared.category_groups
     groups = groups[:, kinds[np.asarray(prepared.category_starts)[groups[0]]] == Category.COMBINATION]

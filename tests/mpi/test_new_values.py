@@ -220,6 +220,15 @@ def test_a_chosen_penalty_is_as_weak_as_a_fixed_one(session, trained, weight, l1
 
 
 @pytest.mark.medium
+@pytest.mark.filterwarnings("ignore::sklearn.exceptions.ConvergenceWarning")
+def test_a_chosen_penalty_gives_the_model_of_a_fixed_one_beside_a_value_without_weight():
+    rows, y = orders()[["shop", "plan"]], orders().y
+    models = goco.PoissonRegressorCV(alphas=[1e-6], cv=2), goco.PoissonRegressor(alpha=1e-6, tol=1e-9)
+    found = [one.fit(rows, y, 1.0 * (rows.plan != "p2")).predict(rows.assign(shop="new")) for one in models]
+    np.testing.assert_allclose(*found, rtol=1e-4)
+
+
+@pytest.mark.medium
 def test_a_path_searches_each_fold_once_for_nested_columns_also_if_it_is_resumed(session, trained, monkeypatch):
     session.from_root(lambda: postcodes().to_csv("t.csv", index=False))
     data = {"source": "t.csv", "target": "y", "test_fraction": 0.0}

@@ -179,10 +179,10 @@ class SumEngine(Engine):
 
     def _find_nested_columns(self, own_pieces: Sequence[int]) -> None:
         """Prepare the model of a path as that of a fixed penalty. Collective."""
-        from goco_mpi.linear.scored_model import own_preparation
+        from goco_mpi.linear.scored_model import saved_preparation
 
         problem = cast("Problem", self.rank.context.terms)
-        self.problem.local.preparation, _ = summed(self.session, lambda: own_preparation(problem), own_pieces)
+        self.problem.local.preparation = summed(self.session, lambda: saved_preparation(problem), own_pieces)
 
     def _with_solver(self, outcome: Outcome, path: dict[str, Any] | None, covariance: Covariance | None) -> Outcome:
         """Return the outcome with the path and the covariance. A chosen penalty is not judged for overfitting."""
