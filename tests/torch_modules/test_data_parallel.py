@@ -176,7 +176,11 @@ def test_all_ranks_skip_a_step_with_an_infinite_gradient(session: Session) -> No
 
 @pytest.mark.usefixtures("no_rank_is_late")
 @pytest.mark.mpi(min_size=2)
-def test_the_first_gradients_leave_before_the_last_ones_are_computed(session: Session) -> None:
+def test_the_first_gradients_leave_before_the_last_ones_are_computed(session: Session, monkeypatch) -> None:
+    monkeypatch.setattr(
+        "goco_mpi.mpi.mean.partial_means.TRANSFER_PERIOD_S", 3600.0
+    )  # the weights follow a bias at once
+    monkeypatch.setattr("goco_mpi.mpi.mean.partial_means.SEND_LIMIT_S", 30.0)  # no message of the last step is left
     sent = []
 
     class Watched(torch.autograd.Function):

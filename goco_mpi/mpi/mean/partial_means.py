@@ -35,7 +35,7 @@ ALONE_NOTICE = (
 )
 
 TRANSFER_PERIOD_S = 1e-3
-"""Shortest time between two transfers during a gradient, which would otherwise take long with many small layers."""
+"""Time between two transfers during a gradient unless a bucket is new. Many small layers would otherwise take long."""
 
 T = TypeVar("T")
 
@@ -122,8 +122,7 @@ class PartialMeans:
 
         Call it several times during a gradient: messages only move during calls.
         """
-        self.protocol.begin(gradient, n_ready)
-        if time.perf_counter() >= self._next_transfer_s:
+        if self.protocol.begin(gradient, n_ready) or time.perf_counter() >= self._next_transfer_s:
             self._transport.progress()
             self._next_transfer_s = time.perf_counter() + TRANSFER_PERIOD_S
 

@@ -185,11 +185,12 @@ class PartialMean:
 
     # --- what the driver calls ---
 
-    def begin(self, gradient: Gradient, n_ready: int) -> None:
-        """Send the first numbers of a gradient while the others are computed, if the next members are known."""
-        if self._stands:
-            members = self._agreement.regulars
-            self._sum_of(self.version + 1, members, len(gradient), gradient.dtype).begin(gradient, n_ready)
+    def begin(self, gradient: Gradient, n_ready: int) -> bool:
+        """Send the first numbers of a gradient if the next members are known; return whether any are new."""
+        if not self._stands:
+            return False
+        members = self._agreement.regulars
+        return self._sum_of(self.version + 1, members, len(gradient), gradient.dtype).begin(gradient, n_ready)
 
     def withdraw(self) -> None:
         """Take back the numbers that `begin` has sent, as they have changed."""

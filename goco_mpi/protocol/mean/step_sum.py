@@ -145,10 +145,12 @@ class StepSum:
         self.holders: set[int] = set()
         self._counts: dict[int, bool] = {}
 
-    def begin(self, gradient: Gradient, n_ready: int) -> None:
-        """Send the buckets of which all numbers are among the first ``n_ready`` of a gradient, but not the last one."""
+    def begin(self, gradient: Gradient, n_ready: int) -> bool:
+        """Send the buckets among the first ``n_ready`` numbers, but not the last one; return whether any is new."""
+        n_before = self._n_sent
         while self._n_sent < len(self._parts) - 1 and self._ends[self._n_sent + 1] <= n_ready:
             self._send(gradient, counts=True)
+        return self._n_sent > n_before
 
     def finish(self, gradient: Gradient, seconds: float, counts: bool, note: bytes) -> None:
         """Send the other buckets of this rank's gradient."""
