@@ -173,7 +173,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         return found
 
     def _final_preparation(self, data: FitInput, loss: LinearLoss, found: Sequence[TargetFit]) -> Preparation:
-        """Return that of the model after `_solve`. Other data than tables are only examined if the fit is suspect."""
+        """Return the preparation to save. Arrays are only checked for values without events if the fit is suspect."""
         largest = max(np.abs(fit.table).max() for fit in found)
         if data.preparation.encoding is None and (found[0].warning is not None or largest > LARGE_COEFFICIENT):
             return with_lacking_outcomes(data.preparation, self, data, loss)

@@ -28,13 +28,13 @@ Link = tuple[int, Numbers, Numbers]
 """The place of an inner column, its features and those of one outer column, and the group of each."""
 BLOCK_ROWS, BLOCK_EDGES, NODES_AT_ONCE = 1 << 16, 1 << 20, 1 << 20
 SAMPLED_ROWS = 15
-"""Rows of each outer value in the first round. They show of most columns that they are crossed."""
+"""Rows per outer value in the sample of the first round. It rules out most crossed columns."""
 DIGIT_BITS, SPACING = 6, 16
-"""For `_lowest`: the bits of a digit, and the powers of two between its values. They allow 2^15 pieces."""
+"""The bits of a digit in `_lowest`, and the step of the exponent per value. A total fits for up to 2^15 pieces."""
 
 
 def category_blocks(prepared: Preparation, rows: WeightedRows, numbers: Numbers) -> Iterator[tuple[Numbers, Array]]:
-    """Yield the position of the category in each column, and the weight, for those of some rows that have one."""
+    """Yield the category positions and the weights of some rows, in blocks. Rows of weight 0 are left out."""
     starts, numbers = np.asarray(prepared.category_starts), numbers[rows.weights[numbers] > 0.0]
     halves = np.full(rows.features.shape[1], np.inf)
     halves[starts[0] : starts[-1]] = 0.5
@@ -52,7 +52,9 @@ def category_blocks(prepared: Preparation, rows: WeightedRows, numbers: Numbers)
 def nested_links(
     prepared: Preparation, blocks: Callable[[int], Iterable[tuple[Numbers, Array]]], is_known: NDArray[np.bool_]
 ) -> Sums[list[Link]]:
-    """Return the links of the columns in which a value lacks an outcome, with narrower ones. The widest come first.
+    """Find the pairs of nested columns and their groups, with the widest inner column first.
+
+    A column can only be the inner one if it is the wider one, and one of its values lacks an outcome.
 
     Parameters
     ----------
@@ -119,7 +121,7 @@ class _Graph(NamedTuple):
         return cls(outer, np.array(inners), copies, nodes[:-1], features[outer] - starts[outer], strides, labels)
 
     def proposed(self, rows: Numbers, is_sample: bool) -> tuple[Numbers, Numbers]:
-        """Return the labels that some rows would end, and those that would replace them."""
+        """Return the root nodes that some rows connect to a lower node, and their new labels."""
         labels = self.labels
         if is_sample:
             rows = rows[np.arange(len(rows)) % self.strides[rows[:, self.outer]] == 0]
@@ -137,7 +139,7 @@ class _Graph(NamedTuple):
 
 
 def _completed(graphs: list[_Graph], positions: Callable[[int], Numbers]) -> Sums[list[_Graph]]:
-    """Return the graphs that have several groups with all rows. They share their sums."""
+    """Propagate the labels until none changes, and return the graphs that still have several components."""
 
     def proposed(graphs: list[_Graph], offsets: Numbers, is_sample: bool, piece: int) -> tuple[Numbers, Numbers]:
         nodes, labels = zip(*(graph.proposed(positions(piece), is_sample) for graph in graphs), strict=True)
@@ -174,7 +176,7 @@ def _joined(labels: Numbers, first: Numbers, second: Numbers) -> Numbers:
 
 
 def _lowest(proposed: Callable[[int], tuple[Numbers, Numbers]], n_nodes: int, bound: int) -> Sums[tuple[Any, Any]]:
-    """Return the nodes for which any piece proposes a label below a bound, and the lowest of these for each.
+    """Return the nodes that any piece relabels, and the minimum of their new labels, which are below ``bound``.
 
     A minimum takes one sum for each digit. A piece adds a power of two that falls with its digit, so that the exponent
     of the total shows the lowest one.

@@ -17,7 +17,7 @@ ONLY_FOR_TRAINING = ("category_bins", "category_kinds", "sizes_are_rows", "score
 
 
 class Category(IntEnum):
-    """The kinds of categories. A table has a word, a gap or a combination only if it has a row with it."""
+    """The kinds of categorical features. Bins and hashes exist even if no row has them."""
 
     WORD = 0
     BIN = 1

@@ -49,7 +49,7 @@ def _own_preparation(
 ) -> Sums[tuple[Preparation, Groups | None]]:
     """Return the preparation for the rows that have a weight and for this penalty, and the ``nested`` groups.
 
-    A model that ``is_scored`` stands for one that does not know the words of the other rows.
+    If the model ``is_scored``, words that only occur in held-out rows count as unknown.
     """
     prepared, objective, by_outcome = cast("Preparation", training.preparation), training.objective, is_weak(training)
     weights, counts = yield from _rows_of_categories(training, prepared, by_outcome)

@@ -1,4 +1,4 @@
-"""What all scores share: the class of an output, and the baseline, which is the best constant plus the offsets.
+"""Compute the predicted class of a row, and the baseline of a score: the best constant plus the offsets.
 
 `best_constant` needs the rows in memory. A `Spread` gives its loss from one pass over rows that come in parts.
 """

@@ -1,4 +1,4 @@
-"""The changes of a model's outputs from a *base row*, which has one base category in each column."""
+"""Compute how each feature changes a model's outputs from a *base row*, which has the base of each column."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Runs and fits that begin without a rank that is slow or stuck in the loading, or lack the memory for their rows."""
 
 import contextlib
-import time
+import math
 from types import SimpleNamespace
 
 import numpy as np
@@ -19,6 +19,7 @@ from goco_mpi.mpi import polling
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.timely_ranks import TimelyRanks
 from goco_mpi.mpi.run import same_data
+from goco_mpi.protocol.gossip.wait_policy import WaitPolicy
 from goco_mpi.record import memory
 
 pytestmark = pytest.mark.mpi(min_size=2)
@@ -285,31 +286,25 @@ def gossip_on(table, method=GOSSIP, **keys):
     return experiment | {"rounds": 2000, "method": method, **keys}, train(experiment).fun
 
 
-def in_step(session, folder, stuck_rank):
-    """Return a callback with which no other rank than the stuck one is slow, even if the system starves it.
+def wait_for_working_ranks(monkeypatch, stuck_rank):
+    """Let only the stuck rank be late. Another one may have the only working copy of a shard."""
+    until = WaitPolicy.until
 
-    It may have the only working copy of a shard. A rank that is ahead only pauses, as the others may need its answers.
-    """
-    file = session.comm.bcast(folder) / "rounds"
-    session.from_root(lambda: np.zeros(session.size).tofile(file))
-    reached = np.memmap(file, np.float64)
+    def until_they_have_sent(policy, now):
+        awaited = [one.receive for one in policy._neighbors if one.rank != stuck_rank]
+        return math.inf if any(one in policy._missing for one in awaited) else until(policy, now)
 
-    def after_round(round_, x):
-        reached[session.rank], end_s = round_, time.perf_counter() + 0.5
-        while np.delete(reached, stuck_rank).min() < round_ - 1 and time.perf_counter() < end_s:
-            time.sleep(0.001)
-
-    return after_round
+    monkeypatch.setattr(WaitPolicy, "until", until_they_have_sent)
 
 
 @pytest.mark.variants(3)
 @pytest.mark.parametrize("method", METHODS)
 @pytest.mark.parametrize(("rank", "moment"), [(0, "import"), (1, "parsing"), (0, "sending"), (1, "encoding")])
-def test_gossip_ends_without_a_stuck_rank(session, table, tmp_path, rank, moment, method):
+def test_gossip_ends_without_a_stuck_rank(session, table, tmp_path, monkeypatch, rank, moment, method):
     (experiment, lowest), rank = gossip_on(table, METHODS[method]), rank if session.size > 2 else 1
-    keep_pace = in_step(session, tmp_path, rank)
+    wait_for_working_ranks(monkeypatch, rank)
     with stuck(session, tmp_path, rank, *MOMENTS[moment]):
-        found = train(experiment, callback=keep_pace)
+        found = train(experiment)
     assert lowest - 1e-9 <= found.fun <= 1.01 * lowest
 
 
@@ -344,9 +339,9 @@ def test_gossip_resumes_without_a_stuck_rank(session, table, tmp_path, monkeypat
     experiment, lowest = gossip_on(table, GOSSIP | {"learning_rate": 0.2}, checkpoint={"every": 1})
     out, rounds = session.comm.bcast(tmp_path) / "out", []
     assert not train(experiment | {"rounds": 4}, out=out).success
-    keep_pace = in_step(session, tmp_path, 1)
+    wait_for_working_ranks(monkeypatch, 1)
     with stuck(session, tmp_path, 1, same_data, "_test_parts"):
-        found = train(experiment, out=out, resume=True, callback=lambda *now: keep_pace(*now) or rounds.append(now[0]))
+        found = train(experiment, out=out, resume=True, callback=lambda round_, x: rounds.append(round_))
     assert lowest - 1e-9 <= found.fun <= 1.01 * lowest
     assert 1 not in rounds
 
