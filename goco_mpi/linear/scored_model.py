@@ -40,7 +40,7 @@ def scored_params(training: Problem, params: Array, nested: Groups | None = None
 
 
 def saved_preparation(whole: Problem) -> Sums[Preparation]:
-    """Return the preparation that the model of a chosen penalty would have had with this penalty from the start."""
+    """Return the preparation for the model of a chosen penalty, which the caller has found too weak."""
     return (yield from _own_preparation(whole, None, is_scored=False))[0]
 
 
@@ -51,7 +51,8 @@ def _own_preparation(
 
     If the model ``is_scored``, words that only occur in held-out rows count as unknown.
     """
-    prepared, objective, by_outcome = cast("Preparation", training.preparation), training.objective, is_weak(training)
+    prepared, objective = cast("Preparation", training.preparation), training.objective
+    by_outcome = not is_scored or is_weak(training)
     weights, counts = yield from _rows_of_categories(training, prepared, by_outcome)
     sizes = counts.sum(axis=1)
     if not prepared.sizes_are_rows:

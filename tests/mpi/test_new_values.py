@@ -229,6 +229,17 @@ def test_a_chosen_penalty_gives_the_model_of_a_fixed_one_beside_a_value_without_
 
 
 @pytest.mark.medium
+def test_a_chosen_penalty_on_the_border_of_weak_ones_is_adjusted_if_it_warns():
+    """The two parts of this penalty add up to just below 0.1."""
+    rows, y = postcodes().drop(columns="y"), postcodes().y > 0
+    models = goco.LogisticRegressionCV(Cs=[10], l1_ratios=[0.3], cv=2), goco.LogisticRegression(C=10, l1_ratio=0.3)
+    for model in models:
+        with pytest.warns(Warning, match="lack a class"):
+            model.fit(rows, y)
+    np.testing.assert_allclose(*(means(model, NEW_POSTCODES) for model in models), rtol=1e-3)
+
+
+@pytest.mark.medium
 def test_a_path_searches_each_fold_once_for_nested_columns_also_if_it_is_resumed(session, trained, monkeypatch):
     session.from_root(lambda: postcodes().to_csv("t.csv", index=False))
     data = {"source": "t.csv", "target": "y", "test_fraction": 0.0}
@@ -236,7 +247,7 @@ def test_a_path_searches_each_fold_once_for_nested_columns_also_if_it_is_resumed
     tables["path"] = {"penalty": "l2", "values": [1.0, 1e-5, 1e-6, 1e-7], "folds": 2}
     monkeypatch.setattr(scored_model, "nested_links", searches := mock.Mock(wraps=scored_model.nested_links))
     whole = goco.train(tables, out="whole")
-    assert searches.call_count <= 3  # the last one is for the saved model
+    assert 0 < searches.call_count <= 3  # the last one is for the saved model
     n_scored = 0
     for rounds in range(10, whole.nit, 10):
         n_scored = goco.train(tables | {"rounds": rounds}, out="out", resume=True).path["scored"]
