@@ -105,7 +105,7 @@ setup(
         Extension(
             "goco_mpi.data._text",
             ["goco_mpi/data/_text.c"],
-            depends=[*HEADERS, "goco_mpi/data/_text_cells.h"],
+            depends=[*HEADERS, "goco_mpi/data/_text_cells.h", "goco_mpi/data/_text_words.h"],
             py_limited_api=HAS_LIMITED_API,
             optional=True,
         ),

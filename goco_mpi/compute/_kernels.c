@@ -28,6 +28,9 @@
 #define PROCESSORS 1
 #endif
 
+#define JOIN2(a, b) a##_##b
+#define JOIN(a, b) JOIN2(a, b)
+
 #include "_kernels_buffers.h"
 #include "_kernels_categories.h"
 #include "_kernels_columns.h"
@@ -144,9 +147,6 @@ static double residuals(const struct model *model, double *z, const double *targ
     return loss;
 }
 
-#define JOIN2(a, b) a##_##b
-#define JOIN(a, b) JOIN2(a, b)
-
 /* Dense rows, for both precisions and several instruction sets. */
 #define FEATURE double
 #define PROCESSOR
@@ -235,12 +235,12 @@ static void choose(void)
         dense_double = dense_double_avx512, dense_float = dense_float_avx512, processor = "AVX-512";
         classes_double = dense_double_avx512_classes, classes_float = dense_float_avx512_classes;
         logistic = logistic_avx512, exponentials = logistic_avx512_exp;
-        combine_range = combine_avx2, factor_range = factor_avx2;
+        combine_range = combine_avx2, factor_range = factor_avx2, number_columns = numbers_avx2;
     } else if (__builtin_cpu_supports("avx2") && __builtin_cpu_supports("fma")) {
         dense_double = dense_double_avx2, dense_float = dense_float_avx2, processor = "AVX2";
         classes_double = dense_double_avx2_classes, classes_float = dense_float_avx2_classes;
         logistic = logistic_avx2, exponentials = logistic_avx2_exp;
-        combine_range = combine_avx2, factor_range = factor_avx2;
+        combine_range = combine_avx2, factor_range = factor_avx2, number_columns = numbers_avx2;
     }
 #endif
 }

@@ -12,9 +12,9 @@ from typing import Any
 
 from goco_mpi.config.default_method import EXACT
 from goco_mpi.config.schema import RunConfig, replace
+from goco_mpi.core.table import AUTO
 from goco_mpi.linear.objectives import has_log_link, is_regression
 
-AUTO = "auto"
 PENALTIES = ("model.l2", "model.l1", "model.positive")
 """Keys that replace the search with any value, if ``--set`` or a sweep changes them."""
 LIMITS = ("rounds", "stop.target_loss", "stop.time_limit_s", "record.optimum")

@@ -44,7 +44,7 @@ from goco_mpi.config.switches import FIRST_EDITION, EditionSwitches
 from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.core.methods.allreduce import AllreduceOptions
 from goco_mpi.core.methods.goco import GocoOptions
-from goco_mpi.core.table import Table
+from goco_mpi.core.table import AUTO, Table
 from goco_mpi.errors import InputError, shell_word
 
 _T = TypeVar("_T", bound=Table)
@@ -164,6 +164,8 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
     refuse_unknown_keys(raw, [options])
     given = {"kind": _kind(raw), **raw.get("method", {})}
     given = {key: math.inf if value == "inf" else value for key, value in given.items()}  # as `to_dict` writes it
+    if given["kind"] == EXACT and EditionSwitches(_edition(raw)).stops_at_noise:
+        given.setdefault("tolerance", AUTO)
     method = _convert(given, options, "method.")
     tables = {key: table for key, table in _with_store(raw).items() if key != "method"}
     tables.setdefault("edition", _edition(raw))
@@ -269,6 +271,8 @@ def change_keys(raw: dict[str, Any], settings: Mapping[str, Any], where: str = "
             return "model.kind" in settings
         if name == "method.momentum" and _kind(raw) == "allreduce" and not _passes_momentum_on(raw, before):
             return True
+        if name == "method.tolerance" and given[name] == AUTO:
+            return "method.kind" in settings and _kind(raw) != EXACT
         if name not in known:
             return name in known_before
         if "method.kind" in settings and not has_effect(name, given[name], _kind(raw), _edition(raw)):

@@ -42,6 +42,9 @@ def only_with(key: str, *values: str) -> msgspec.Meta:
     return msgspec.Meta(extra={"only_with": (key, values)})
 
 
+AUTO = "auto"
+Auto = Annotated[str, msgspec.Meta(pattern=f"^{AUTO}$")]
+"""The value of a key that follows from the data."""
 FINITE = sys.float_info.max
 POSITIVE = msgspec.Meta(gt=0.0, le=FINITE)
 NOT_NEGATIVE = msgspec.Meta(ge=0.0, le=FINITE)

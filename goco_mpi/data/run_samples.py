@@ -78,9 +78,10 @@ class RunSamples(Samples):
             )
         if self.config.sets_zeros:
             rows = replace(rows, features=with_csr_sums(rows.features))
-        targets = rows.targets if self.labels is None else vectors.mapped(self.labels.encode, rows.targets)
-        weights = vectors.mapped(lambda own: own * (n_train / self.total_weight) * (1.0 / n_train), rows.weights)
-        return replace(rows, targets=targets, weights=weights, is_test=self.split.test_marks(parts))
+        if self.labels is not None:
+            vectors.mapped(self.labels.encode, rows.targets, out=rows.targets)
+        vectors.mapped(lambda own: own * (n_train / self.total_weight) * (1.0 / n_train), rows.weights, out=rows.weights)
+        return replace(rows, is_test=self.split.test_marks(parts))
 
     def prepare(
         self, source: Source, train: WeightedRows, test: WeightedRows, owned: Mapping[int, Rows], group: Ranks

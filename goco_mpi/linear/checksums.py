@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import zlib
+from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -13,6 +15,7 @@ from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.objectives.categorical import CategoricalRows
 from goco_mpi.linear.objectives.features import Features
 from goco_mpi.linear.objectives.matrix import is_narrow_table
+from goco_mpi.linear.objectives.positions import Positions
 
 HASHED_LENGTH = 2048
 """Length to which the values are folded by addition before a checksum is taken."""
@@ -41,18 +44,19 @@ def of_pattern(x: Features) -> int:
     return of_arrays([array.astype(np.int32, copy=False) for array in places], [int(n) for n in x.shape])
 
 
-def of_arrays(arrays: list[NDArray[Any]], settings: object) -> int:
+def of_arrays(arrays: Sequence[NDArray[Any] | Positions], settings: object) -> int:
     """Return a number below 2^32 that depends on all bits of vectors or tables, and on the ``repr`` of settings."""
     crc = zlib.crc32(repr(settings).encode())
     for array in arrays:
-        parts = threads.parts(len(array), array.nbytes, growth=4.0)
-        for found in threads.each(_checksum, [array[part] for part in parts], calls_blas=False):
+        parts = threads.parts(len(array), array.size * array.dtype.itemsize, growth=4.0)
+        for found in threads.each(partial(_checksum, array), parts, calls_blas=False):
             crc = zlib.crc32(found.to_bytes(4), crc)
     return crc
 
 
-def _checksum(array: NDArray[Any]) -> int:
+def _checksum(table: NDArray[Any] | Positions, rows: slice) -> int:
     """Return a checksum of sums of the bits, which takes a fraction of the time of one of all values."""
+    array = table[rows]
     bits = (array if array.ndim == 2 else array[:, None]).view(f"u{array.itemsize}")
     group = max(7, HASHED_LENGTH // max(bits.shape[1], 1))
     whole = len(bits) - len(bits) % group

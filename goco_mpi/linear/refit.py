@@ -22,11 +22,12 @@ from goco_mpi.linear.model_scores import ModelScores, scores_of
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.paths import short_search
 from goco_mpi.linear.paths.count_tables import Verdict, has_counts
-from goco_mpi.linear.paths.division import TRACE, classes_of
+from goco_mpi.linear.paths.division import TRACE, class_weights, classes_of
 from goco_mpi.linear.paths.fold_fits import chosen_problem
 from goco_mpi.linear.paths.folds import SpreadFolds
-from goco_mpi.linear.paths.plan import MANY_ROWS, PathPlan, PathScores
+from goco_mpi.linear.paths.plan import PathPlan, PathScores
 from goco_mpi.linear.paths.search import PathState
+from goco_mpi.linear.precision import MANY_ROWS
 from goco_mpi.linear.problem import MAX_WHOLE, Problem, measure_columns
 from goco_mpi.linear.scored_model import scored_params
 from goco_mpi.linear.solvers.solver import minimize
@@ -104,7 +105,7 @@ class HeldOutTest:
         def trained(piece: int) -> WeightedRows:
             rows, parts = problem.read(piece), self.trained(problem, piece)
             parts = parts if self.traces is None else parts + self.traces[classes_of(rows)]
-            return rows.changed(weights=vectors.mapped(lambda own, part: own * part / total, rows.weights, parts))
+            return rows.with_parts(parts, total)
 
         objective = copy.copy(problem.objective)
         objective.unit_weight /= total
@@ -122,6 +123,8 @@ class HeldOutTest:
 
         def tested(piece: int) -> WeightedRows:
             rows, parts = problem.read(piece), self.trained(problem, piece)
+            if parts.dtype == np.bool_:
+                return rows.with_parts(~parts)
             return rows.changed(weights=vectors.mapped(lambda own, part: own - own * part, rows.weights, parts))
 
         return scores_of(problem.objective, functools.cache(tested), params)
@@ -222,13 +225,12 @@ def _begun(problem: Problem, refit: RefitPlan, plan: PathPlan | None, state: Ref
 
     def weights(piece: int) -> Array:
         rows = problem.read(piece)
-        classes = classes_of(rows) if n_classes > 1 else np.zeros(rows.n_rows, np.intp)
-        trained = vectors.mapped(np.multiply, rows.weights, held_out.trained(problem, piece))
-        return np.concatenate([np.bincount(classes, own, n_classes) for own in (trained, rows.weights)])
+        trained = rows.with_parts(held_out.trained(problem, piece))
+        return np.concatenate([class_weights(own, n_classes) for own in (trained, rows)])
 
     counts: Verdict = "yes" if refit.weights_are_counts else "no"
     if refit.weights_are_counts is None:
-        counts = yield from has_counts(penalised, lambda piece: problem.read(piece).weights / objective.unit_weight)
+        counts = yield from has_counts(penalised, lambda piece: problem.read(piece).weights)
     ends = (yield Sum("rows", sizes, 0.01)).round().astype(np.int64).cumsum()
     held_out = HeldOutTest(tuple(ends.tolist()), counts, refit.test_fraction, refit.seed)
 

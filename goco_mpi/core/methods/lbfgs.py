@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, cast
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods.base import Method, State, WorkerContext
 from goco_mpi.core.methods.options import MethodOptions
-from goco_mpi.core.table import POSITIVE, Number
+from goco_mpi.core.table import POSITIVE, Auto, Number
 from goco_mpi.core.topology import Topology
 
 if TYPE_CHECKING:
@@ -31,9 +31,10 @@ STATE_VERSION = 6
 class LbfgsOptions(MethodOptions, frozen=True):
     """L-BFGS with exact sums. It does not wait for slow ranks."""
 
-    tolerance: Annotated[Number, POSITIVE] = 1e-7
+    tolerance: Annotated[Number, POSITIVE] | Auto = 1e-7  # type: ignore[assignment]
     """The run ends when the estimated remaining error is the square of this fraction of the loss. With an objective of
-    your own: when the norm of the gradient has fallen to this fraction of the first one."""
+    your own: when the norm of the gradient has fallen to this fraction of the first one. ``"auto"``, the default of
+    edition 4, ends earlier on 100,000 rows or more, far below the statistical error."""
 
 
 @dataclass
@@ -73,7 +74,7 @@ class Lbfgs(Method[Any]):
 
     def __init__(
         self,
-        tolerance: float,
+        tolerance: float | str,
         plan: PathPlan | None = None,
         refit: RefitPlan | None = None,
         errors: ErrorPlan | None = None,
@@ -97,11 +98,11 @@ class Lbfgs(Method[Any]):
         from goco_mpi.linear.solvers.solver_run import SolverRun
         from goco_mpi.linear.solvers.start import Start
 
-        problem, tolerance = context.terms, self.tolerance
-        if self._plan is not None:
+        problem, (tolerance, plan) = context.terms, self._precision(context)
+        if plan is not None:
             from goco_mpi.linear.paths.path_run import PathRun
 
-            return PathRun(cast("Problem", problem), self._plan, params.copy(), tolerance, self._refit)
+            return PathRun(cast("Problem", problem), plan, params.copy(), tolerance, self._refit)
 
         def one_fit(state: Any, watch: Watch) -> Sums[Solution]:
             return minimize(problem, state, tolerance, watch=watch)
@@ -119,6 +120,21 @@ class Lbfgs(Method[Any]):
             algorithm = partial(fit_with_errors, cast("Problem", problem), self._errors, algorithm)
             first = ErrorState(fit=first)
         return SolverRun(algorithm, first)
+
+    def _precision(self, context: WorkerContext) -> tuple[float, PathPlan | None]:
+        """Return the tolerance of the last fit and the plan for the penalty, given the size of the data."""
+        from goco_mpi.linear import precision
+        from goco_mpi.linear.problem import Problem
+
+        problem, plan = context.terms, self._plan
+        if not isinstance(self.tolerance, str):
+            return self.tolerance, plan
+        if self._errors is not None or not isinstance(problem, Problem):
+            return precision.FINEST, plan
+        shape = context.n_samples, problem.objective.n_features
+        if plan is not None and precision.only_predicts(*shape, not problem.objective.is_regression, plan.is_short):
+            return precision.OF_PREDICTIONS, replace(plan, is_lean=True)
+        return precision.of_coefficients(context.n_samples), plan
 
     def send(self, *arguments: object, **named: object) -> None:
         """Refuse the rounds of methods that exchange vectors."""

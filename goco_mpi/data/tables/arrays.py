@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import numpy as np
@@ -139,11 +139,10 @@ class WordIndex:
     [2, -1, 1]
     """
 
-    def __init__(self, words: Any, min_slots: int = 1) -> None:
+    def __init__(self, words: Any) -> None:
         self._words, self._text = words, text_of(words)
         if compiled is not None:
-            self._slots = np.full(max(2 << len(words).bit_length(), min_slots), -1, np.int32)
-            compiled.find_words(self._slots, *self._text, *self._text, np.empty(len(words), np.int32), True)
+            self._slots, _ = _entered(words)
 
     def find(self, words: Any) -> NDArray[np.int32]:
         """Return the position of each of some words, or -1. Any thread may call it."""
@@ -152,6 +151,21 @@ class WordIndex:
         found = np.empty(len(words), np.int32)
         compiled.find_words(self._slots, *self._text, *text_of(words), found, False)
         return found
+
+
+def different_words(parts: Sequence[Any]) -> Any:
+    """Return the words of some arrays of strings without repeats, in the order in which they first occur."""
+    if compiled is None or sum(part.nbytes for part in parts) > MAX_TEXT_BYTES:
+        return pa.chunked_array(parts).unique()
+    _, firsts = _entered(words := pa.concat_arrays(parts))
+    return take(words, np.flatnonzero(firsts == np.arange(len(words), dtype=np.int32)))
+
+
+def _entered(words: Any) -> tuple[NDArray[np.int32], NDArray[np.int32]]:
+    """Return a hash table of some words, and the first position of each."""
+    slots, firsts = np.full(2 << len(words).bit_length(), -1, np.int32), np.empty(len(words), np.int32)
+    compiled.find_words(slots, *text_of(words), *text_of(words), firsts, True)
+    return slots, firsts
 
 
 def _bits(buffer: Any, count: int) -> NDArray[np.bool_]:

@@ -58,8 +58,6 @@ EXACT = 2**53
 EXACT_DIGITS = 15
 FIRST_COMBINING = 0xCC
 """The first byte of the first combining accent in UTF-8. Text with only lower bytes is composed."""
-MARK_SLOTS = 1 << 12
-"""Size of a hash table of marks. In a table that is nearly empty, other words are rejected at once."""
 UNCLEAR = r"^[-+\x{2212}]?[1-9]\d?\d?[.,]\d{3}$"
 """Numbers whose size depends on the decimal mark."""
 
@@ -150,7 +148,7 @@ def marked(words: Any, marks: tuple[str, ...]) -> NDArray[np.bool_]:
 
 @functools.lru_cache(maxsize=64)
 def _word_index(marks: tuple[str, ...]) -> WordIndex:
-    return WordIndex(texts(marks), MARK_SLOTS)
+    return WordIndex(texts(marks))
 
 
 def without(text: Words, missing: tuple[str, ...]) -> Words:

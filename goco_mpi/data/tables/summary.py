@@ -7,14 +7,13 @@ from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
-import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
 
 from goco_mpi.compute import threads
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.labels import MAX_CLASSES
-from goco_mpi.data.tables.arrays import texts
+from goco_mpi.data.tables.arrays import different_words, texts
 from goco_mpi.data.tables.cells import Words
 from goco_mpi.data.tables.columns import ROLES, Plan
 from goco_mpi.data.tables.encoding import Encoding
@@ -54,7 +53,7 @@ class Vocabulary:
     def distinct(self) -> Any | None:
         """Return the different words; None if they are too many."""
         if self._parts is not None and len(self._parts) > 1:
-            words = pa.chunked_array(self._parts).unique()
+            words = different_words(self._parts)
             self._parts, self._size = [words] if len(words) <= self._limit else None, len(words)
         return None if self._parts is None else self._parts[0]
 
@@ -72,6 +71,8 @@ class Vocabulary:
         found = Vocabulary(parts[0]._limit) if len(parts) > 1 else parts[0]
         for part in parts if len(parts) > 1 else ():
             found.add(part.distinct())
+            if found._size > 2 * found._limit:  # the first ranks may show that they are too many
+                found.distinct()
         found.ordered()
         return found
 

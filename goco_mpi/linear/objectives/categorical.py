@@ -9,6 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute import kernels, threads
+from goco_mpi.linear.objectives.positions import Positions, rows_of
 
 BLOCK_ROWS = 1 << 14
 """Rows that are expanded at a time if only some of their columns are wanted."""
@@ -60,7 +61,7 @@ class CategoricalRows:
     layout : Layout
     numbers : ndarray of shape (n_rows, n_numbers)
         With NaN for gaps.
-    positions : ndarray of int32 or uint16, shape (n_rows, n_categorical)
+    positions : Positions, or ndarray of int32 or uint16, shape (n_rows, n_categorical)
         The position of each category among those of its column. With -1, no feature is set.
 
     Examples
@@ -71,14 +72,15 @@ class CategoricalRows:
            [4., 1., 0., 0.]])
     """
 
-    def __init__(self, layout: Layout, numbers: NDArray[Any], positions: NDArray[Any]) -> None:
-        self.layout, self.numbers, self.positions = layout, numbers, positions
+    def __init__(self, layout: Layout, numbers: NDArray[Any], positions: NDArray[Any] | Positions) -> None:
+        self.layout, self.numbers = layout, numbers
+        self.positions = positions if isinstance(positions, Positions) else Positions([positions], positions.dtype)
         self.shape, self.dtype = (len(numbers), int(layout.starts[-1]) + layout.intercept), numbers.dtype
 
     @classmethod
     def empty(cls, layout: Layout, n_rows: int, dtype: np.dtype[Any]) -> CategoricalRows:
         """Return room for rows that have a known category in each column."""
-        positions = np.empty((n_rows, len(layout.starts) - 1), position_type(layout), order="F")  # as passes read them
+        positions = Positions.empty(np.diff(layout.starts).tolist(), n_rows)
         return cls(layout, np.empty((n_rows, len(layout.means)), dtype), positions)
 
     @cached_property
@@ -102,7 +104,7 @@ class CategoricalRows:
 
     def chosen(self, rows: Any) -> CategoricalRows:
         """Return some rows in the same form: views for a slice, otherwise a copy."""
-        return CategoricalRows(self.layout, _rows_of(self.numbers, rows), _rows_of(self.positions, rows))
+        return CategoricalRows(self.layout, rows_of(self.numbers, rows), self.positions.chosen(rows))
 
     def sample(self, n_entries: int) -> CsrArrays:
         """Return evenly spread rows with about so many entries."""
@@ -132,7 +134,7 @@ class CategoricalRows:
         if kernels.compiled is None or n_rows * width >= 2**31:
             return self._expanded_by_numpy(width)
         data, indices = np.empty(n_rows * width, self.dtype), np.empty(n_rows * width, np.int32)
-        stored = (np.ascontiguousarray(one).reshape(-1) for one in (self.numbers, self.positions))
+        stored = (np.ascontiguousarray(one).reshape(-1) for one in (self.numbers, self.positions[:]))
         indptr = np.empty(n_rows + 1, np.int32)
         kernels.compiled.expand_categories((*stored, means, gaps, starts, data, indices, indptr), intercept)
         return CsrArrays(data[: indptr[-1]], indices[: indptr[-1]], indptr, self.shape)
@@ -147,22 +149,8 @@ class CategoricalRows:
             is_gap[:, gaps],
         )
         indices[:, : starts[0]] = np.arange(starts[0])
-        values[:, categorical], indices[:, categorical] = (
-            self.positions >= 0,
-            np.maximum(self.positions, 0) + starts[:-1],
-        )
+        positions = self.positions[:]
+        values[:, categorical], indices[:, categorical] = positions >= 0, np.maximum(positions, 0) + starts[:-1]
         is_stored = values != 0
         indptr = np.append(0, is_stored.sum(axis=1)).cumsum(dtype=index_type)
         return CsrArrays(values[is_stored], indices[is_stored], indptr, self.shape)
-
-
-def _rows_of(table: NDArray[Any], rows: Any) -> NDArray[Any]:
-    """Return ``table[rows]``. For a contiguous table that takes less time, and keeps the order of its memory."""
-    if not (isinstance(rows, np.ndarray) and rows.dtype.kind == "i" and table.flags.forc):
-        return np.asarray(table[rows])
-    return np.asarray(table.take(rows, 0) if table.flags.c_contiguous else table.T.take(rows, 1).T)
-
-
-def position_type(layout: Layout) -> np.dtype[Any]:
-    """Return the smallest type for the positions of known categories."""
-    return np.dtype(np.uint16 if np.diff(layout.starts).max(initial=0) <= 1 << 16 else np.int32)

@@ -31,7 +31,8 @@ def supports(kind: str, rows: WeightedRows, n_outputs: int = 1) -> bool:
 
 def has_loss(kind: str, rows: WeightedRows) -> bool:
     """Return whether the loss of these targets and weights is compiled."""
-    plain = all(part.dtype == np.float64 and part.flags.c_contiguous for part in (rows.targets, rows.weights))
+    firsts = rows.targets[:2], rows.weights[:2]  # masked weights only make arrays of their parts
+    plain = all(part.dtype == np.float64 and part.flags.c_contiguous for part in firsts)
     return kernels.compiled is not None and kind in kernels.KINDS and plain
 
 

@@ -18,7 +18,7 @@ using compressed sparse blocks", SPAA 2009.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import accumulate, pairwise
 from typing import Any
@@ -100,10 +100,8 @@ class Tiles(ABC):
 
     def pull_back(self, values: Array, out: Array, power: int = 1) -> Iterator[Wave]:
         """Yield the tasks that add the transpose of a power of the entries, times ``values``, to ``out``."""
-        width, stripes, parts = values.shape[1], self._stripes.tolist(), dict[tuple[int, ...], Array]()
-        shape = self._n_all_slots, width
-        n_tasks = len(threads.parts(self._n_bands, width * self._slot_bytes, 8 * shape[0] * width))
-        of_slots = np.zeros((n_tasks if len(self._frequent) else 0, *shape))
+        stripes, parts = self._stripes.tolist(), dict[tuple[int, ...], Array]()
+        slot_tasks, of_slots = self._slot_tasks(values, power)
 
         def multiply(share: tuple[int, int, int, int]) -> None:
             own = out[stripes[share[2]] : stripes[share[3]]]
@@ -116,17 +114,24 @@ class Tiles(ABC):
                 if share[0] and share[2] == stripe:
                     out[stripes[stripe] : stripes[stripe + 1]] += parts[share]
 
-        yield [
-            *(partial(multiply, share) for share in self._shares),
-            *(
-                partial(self._slot_product, values, own, *ends, power)
-                for own, ends in zip(of_slots, self._groups(n_tasks), strict=False)
-            ),
-        ]
+        yield [*(partial(multiply, share) for share in self._shares), *slot_tasks]
         if parts:
             yield [partial(add, stripe) for stripe in {share[2] for share in parts}]
         if len(of_slots):
             out[self._frequent] += of_slots.sum(axis=0)[self._own_slots]
+
+    def pull_back_powers(self, values: Array, out: Array, powers: Sequence[int]) -> Iterator[Wave]:
+        """Yield the tasks of `pull_back` for several powers, each with a table of zeros in ``out``."""
+        for power, own in zip(powers, out, strict=True):
+            yield from self.pull_back(values, own, power)
+
+    def _slot_tasks(self, values: Array, power: int) -> tuple[Wave, Array]:
+        """Return the tasks of a transposed product with the slots, and the table into which each writes."""
+        width = values.shape[1]
+        n_tasks = len(threads.parts(self._n_bands, width * self._slot_bytes, 8 * self._n_all_slots * width))
+        of_slots = np.zeros((n_tasks if len(self._frequent) else 0, self._n_all_slots, width))
+        bands = zip(of_slots, self._groups(n_tasks), strict=False)
+        return [partial(self._slot_product, values, own, *ends, power) for own, ends in bands], of_slots
 
     def _groups(self, n: int) -> list[tuple[int, int]]:
         if (n := min(n, self._n_bands)) == 1:

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.compute import threads
+from goco_mpi.compute import threads, vectors
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives.features import (
     BLOCK_BYTES,
@@ -20,6 +20,7 @@ from goco_mpi.linear.objectives.features import (
     view_of,
     with_readable_parts,
 )
+from goco_mpi.linear.objectives.masked_weights import MaskedWeights
 from goco_mpi.linear.objectives.matrix import Matrix
 
 __all__ = ["BLOCK_BYTES", "Array", "Features", "WeightedRows", "nbytes"]
@@ -36,7 +37,7 @@ class WeightedRows:
         Real numbers (least squares), -1 and 1 (logistic), or classes 0, 1, ... (softmax).
         The rows of an estimator may have none, or a column for each of several targets.
     weights : ndarray of shape (n_rows,)
-        c_s, the weight of each row's loss.
+        c_s, the weight of each row's loss. After `with_parts` they may be `MaskedWeights`.
     l2_weight : float
         c_reg, the weight of the regulariser.
     intercept, shift
@@ -112,6 +113,13 @@ class WeightedRows:
         rows = replace(self, **changes)
         rows.cache["matrix"] = self.matrix
         return rows
+
+    def with_parts(self, parts: NDArray[Any], total: float = 1.0, weights: Array | None = None) -> WeightedRows:
+        """Return the rows with their weights, or with others, times a part of each row and divided by a total."""
+        weights = self.weights if weights is None else weights
+        if parts.dtype == np.bool_ and self.matrix.has_table_tiles:  # their rows are small beside a vector of weights
+            return self.changed(weights=MaskedWeights(weights, parts, total))
+        return self.changed(weights=vectors.mapped(lambda own, part: own * part / total, weights, parts))
 
     @property
     def matrix(self) -> Matrix:

@@ -28,11 +28,12 @@ MAX_REPEATS = 10
 
 
 def has_counts(problem: Problem, weights_of: Callable[[int], Array]) -> Sums[Verdict]:
-    """Return whether the weights, as the user has given them, count observations."""
+    """Return whether the weights of the pieces count observations, in the unit in which the user has given them."""
 
     def kinds(piece: int) -> Array:
         own = weights_of(piece)
         own = own[:1] if len(own) and own.min() == own.max() else own  # as without weights
+        own = own / problem.objective.unit_weight
         return np.array([(own.round() > 1.0).any(), not np.allclose(own, own.round(), 1e-12, 0.0)], np.float64)
 
     has_large, has_fractions = yield Sum("kinds of weights", kinds, 0.01)
@@ -48,7 +49,7 @@ def _sampled_rows(problem: Problem, weights_of: Callable[[int], Array]) -> Sums[
 
     @cache
     def sample(piece: int) -> Array:
-        found, weights = problem.piece(piece, columns), weights_of(piece)
+        found, weights = problem.piece(piece, columns), weights_of(piece) / problem.objective.unit_weight
         cells = np.floor(CELL_STEPS * found.rows.matrix.times(found.own(mixture[:, None]))[:, 0])
         chosen = (uniform(hashed(cells.view(np.uint64), 0)) < N_SAMPLED / columns.n_rows) & (weights > 0.0)
         targets = hashed((problem.read(piece).targets[chosen].astype(np.float64) + 0.0).view(np.uint64), 0)

@@ -13,7 +13,7 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.paths.count_tables import has_counts
-from goco_mpi.linear.paths.folds import ListedFolds, SpreadFolds
+from goco_mpi.linear.paths.folds import ListedFolds, Parts, SpreadFolds
 from goco_mpi.linear.paths.key_ranges import Places, cuts_at, places_of
 from goco_mpi.linear.paths.plan import PathPlan
 from goco_mpi.linear.problem import Problem
@@ -53,7 +53,7 @@ class Division:
     notices: tuple[str, ...] = ()
     scores_models: bool = False
 
-    def parts(self, problem: Problem, plan: PathPlan, fold: int, piece: int) -> tuple[Array, Array]:
+    def parts(self, problem: Problem, plan: PathPlan, fold: int, piece: int) -> Parts:
         """Return the factors on the weights with which a fold trains on the rows of a piece, and scores them."""
         plan = plan.for_rows(self.ends[-1])
         rows, numbers, spread = problem.read(piece), range(self.ends[piece], self.ends[piece + 1]), _spread(plan)
@@ -61,7 +61,7 @@ class Division:
             ranges = np.searchsorted(self.cuts, _places(problem, plan, piece), side="right")
             own = fold + (len(self.cuts) == spread.n_folds)
             is_trained = ranges < own if plan.held_out_by == "time" else ranges != own
-            trained, scored = is_trained.astype(np.float64), (ranges == own).astype(np.float64)
+            trained, scored = is_trained, ranges == own
         elif self.divides_counts:
             trained, scored = spread.of_counts(fold, numbers, _given_weights(problem, plan, piece))
         elif self.class_ends is not None:
@@ -85,8 +85,8 @@ def divide(problem: Problem, plan: PathPlan) -> Sums[tuple[Division, Array]]:
     n_folds, has_classes = plan.folds.n_folds, plan.follows_data and not problem.objective.is_regression
     n_classes = max(problem.objective.n_outputs, 2) if has_classes else 1
 
-    def by_class(rows: WeightedRows, weights: Array) -> Array:
-        return np.asarray(np.bincount(classes_of(rows), weights, n_classes) if has_classes else [weights.sum()], float)
+    def by_class(rows: WeightedRows) -> Array:
+        return class_weights(rows, n_classes) if has_classes else np.array([rows.weights.sum()])
 
     def sizes(piece: int) -> Array:
         return class_sizes(problem.read(piece), piece, problem.n_pieces, n_classes)
@@ -94,8 +94,7 @@ def divide(problem: Problem, plan: PathPlan) -> Sums[tuple[Division, Array]]:
     def weights(piece: int) -> Array:
         rows = problem.read(piece)
         parts = (part for fold in range(n_folds) for part in division.parts(problem, plan, fold, piece))
-        of_parts = (by_class(rows, vectors.mapped(np.multiply, rows.weights, part)) for part in parts)
-        return np.ravel([by_class(rows, rows.weights), *of_parts])
+        return np.ravel([by_class(rows), *(by_class(rows.with_parts(part)) for part in parts)])
 
     class_ends = (yield Sum("rows", sizes, 0.01)).round().astype(np.int64).reshape(-1, n_classes).cumsum(axis=0)
     division = Division(tuple(class_ends.sum(axis=1).tolist()))
@@ -123,8 +122,19 @@ def divide(problem: Problem, plan: PathPlan) -> Sums[tuple[Division, Array]]:
 def class_sizes(rows: WeightedRows, piece: int, n_pieces: int, n_classes: int) -> Array:
     """Return what a piece adds to a flat table whose cumulative sums are `Division.class_ends`."""
     table = np.zeros((n_pieces + 1, n_classes))
-    table[piece + 1] = np.bincount(classes_of(rows), minlength=n_classes) if n_classes > 1 else rows.n_rows
+    table[piece + 1] = rows.n_rows
+    if n_classes > 1:
+        table[piece + 1] = vectors.total(partial(np.bincount, minlength=n_classes), classes_of(rows))
     return table.ravel()
+
+
+def class_weights(rows: WeightedRows, n_classes: int) -> Array:
+    """Return the weight of each class, added up from the first row to the last. With one class, all rows have it."""
+    found, firsts = np.zeros(n_classes), np.arange(n_classes)
+    for part in vectors.parts(rows.n_rows):  # whole vectors would take 16 bytes for each row
+        classes = rows.targets[part].clip(0, n_classes - 1).astype(np.intp)
+        found = np.bincount(np.append(firsts, classes), np.append(found, rows.weights[part]))
+    return found
 
 
 def treatment_of_weights(problem: Problem, plan: PathPlan) -> Sums[tuple[bool, tuple[str, ...]]]:
@@ -133,7 +143,7 @@ def treatment_of_weights(problem: Problem, plan: PathPlan) -> Sums[tuple[bool, t
     of_tests, key = (text,) * plan.has_test_rows, plan.counts_key
     if plan.weights_are_counts is not None:
         return plan.weights_are_counts, of_tests * plan.weights_are_counts
-    verdict = yield from has_counts(problem, partial(_given_weights, problem, plan))
+    verdict = yield from has_counts(problem, partial(plan.weights_in_scores, problem))
     if verdict == "no":
         return False, ()
     if verdict == "yes" and not (isinstance(plan.folds, ListedFolds) and plan.folds.are_given):
@@ -178,10 +188,10 @@ def _spread(plan: PathPlan) -> SpreadFolds:
     return plan.folds if isinstance(plan.folds, SpreadFolds) else SpreadFolds(plan.folds.n_folds)
 
 
-def classes_of(rows: WeightedRows) -> NDArray[np.intp]:
+def classes_of(rows: WeightedRows) -> NDArray[np.int32]:
     """Return the number of each row's class."""
-    classes = np.empty(rows.n_rows, np.intp)
-    return vectors.mapped(lambda own: np.maximum(own, 0.0).astype(np.intp), rows.targets, out=classes)
+    classes = np.empty(rows.n_rows, np.int32)
+    return vectors.mapped(lambda own: np.maximum(own, 0.0).astype(np.int32), rows.targets, out=classes)
 
 
 def _places(problem: Problem, plan: PathPlan, piece: int) -> Places:

@@ -11,7 +11,6 @@ from dataclasses import replace
 
 import numpy as np
 
-from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives import Objective, WeightedRows
 from goco_mpi.linear.paths.division import Division
@@ -45,14 +44,13 @@ def fold_of(
     parts = functools.partial(division.parts, problem, plan, fold)
 
     def trained(piece: int) -> WeightedRows:
-        rows = problem.read(piece)
-        return rows.changed(weights=vectors.mapped(np.multiply, rows.weights, parts(piece)[0]))
+        return problem.read(piece).with_parts(parts(piece)[0])
 
     def held_out(piece: int) -> WeightedRows:
-        weights = vectors.mapped(np.multiply, plan.weights_in_scores(problem, piece), parts(piece)[1])
+        rows = problem.read(piece).with_parts(parts(piece)[1], weights=plan.weights_in_scores(problem, piece))
         if plan.is_short:  # its few scores do not pay for a copy
-            return problem.read(piece).changed(weights=weights, l2_weight=0.0)
-        return replace(problem.read(piece), weights=weights, l2_weight=0.0).chosen(np.flatnonzero(weights))
+            return rows.changed(l2_weight=0.0)
+        return replace(rows, l2_weight=0.0).chosen(np.flatnonzero(rows.weights))
 
     def score(
         objective: Objective, solution: Solution, nested: Groups | None = None
@@ -64,7 +62,9 @@ def fold_of(
         fit = yield from _scored(scored_rows, of_all, plan, solution, model)
         return replace(fit, params=params) if plan.keeps_params else fit, nested
 
-    of_all = None if plan.scorer is None else np.concatenate([parts(piece)[1] for piece in range(problem.n_pieces)])
+    of_all = None
+    if plan.scorer is not None:
+        of_all = np.concatenate([parts(piece)[1] for piece in range(problem.n_pieces)], dtype=np.float64)
     training, scored_rows = (problem.with_rows(functools.cache(rows)) for rows in (trained, held_out))
     return training, score
 

@@ -23,6 +23,9 @@ SEED_STEP = 0xD1B54A32D192ED03
 FEW_HELD_OUT = 10
 """Expected number of held-out rows of a class below which chance may leave it without any."""
 
+Parts = tuple[NDArray[Any], NDArray[Any]]
+"""How often each row is trained on, and how often it is scored. They are booleans if that is 0 or 1."""
+
 
 def hashed(numbers: NDArray[Any], seed: int) -> NDArray[np.uint64]:
     """Return a random number for each whole one."""
@@ -41,7 +44,7 @@ class Folds(Protocol):
     def n_folds(self) -> int:
         """The number of divisions."""
 
-    def counts(self, fold: int, rows: range) -> tuple[Array, Array]:
+    def counts(self, fold: int, rows: range) -> Parts:
         """Return how often each of some rows is trained on in a fold, and how often it is scored."""
 
 
@@ -62,26 +65,26 @@ class SpreadFolds:
     Examples
     --------
     >>> sum(SpreadFolds(3).counts(fold, range(6))[1] * fold for fold in range(3))
-    array([0., 1., 0., 2., 1., 0.])
+    array([0, 1, 0, 2, 1, 0])
     """
 
     n_folds: int
     held_out: float = 0.2
     seed: int = 0
 
-    def counts(self, fold: int, rows: range) -> tuple[Array, Array]:
+    def counts(self, fold: int, rows: range) -> Parts:
         """See `Folds`."""
 
-        def fill(own: range, trained: Array, scored: Array) -> None:
+        def fill(own: range, trained: NDArray[np.bool_], scored: NDArray[np.bool_]) -> None:
             trained[:], scored[:] = self._of_numbers(fold, np.arange(own.start, own.stop, dtype=np.uint64))
 
-        found = np.empty(len(rows)), np.empty(len(rows))
+        found = np.empty(len(rows), np.bool_), np.empty(len(rows), np.bool_)
         vectors.each(fill, rows, *found)
         return found
 
     def of_classes(
-        self, fold: int, classes: NDArray[np.intp], n_before: NDArray[np.int64], n_all: NDArray[np.int64]
-    ) -> tuple[Array, Array]:
+        self, fold: int, classes: NDArray[Any], n_before: NDArray[np.int64], n_all: NDArray[np.int64]
+    ) -> Parts:
         """Return `counts` that divide each class evenly, given its numbers of rows before these and in all pieces.
 
         The rows of a class are dealt in turns. Each turn gives one row to each fold, and begins at a random one. Its
@@ -103,9 +106,9 @@ class SpreadFolds:
         dealt = seats + (hashed(firsts + turns, self.seed) >> np.uint64(32)).astype(np.int64)
         # The rows that are left over follow each other, so that small classes together fill all folds.
         is_held = np.where(numbers < n_turns * self.n_folds, dealt, firsts + numbers) % self.n_folds == fold
-        return 1.0 - is_held, 1.0 * is_held
+        return ~is_held, is_held
 
-    def of_counts(self, fold: int, rows: range, weights: Array) -> tuple[Array, Array]:
+    def of_counts(self, fold: int, rows: range, weights: Array) -> Parts:
         """Return `counts` as parts of rows, if each observation that a weight counts goes to a random fold."""
         from scipy.stats import binom
 
@@ -119,13 +122,13 @@ class SpreadFolds:
             held, first, end = (left, first, middle) if fold < middle else (held - left, middle, end)
         return 1.0 - held / whole, held / whole
 
-    def _of_numbers(self, fold: int, numbers: NDArray[np.uint64]) -> tuple[Array, Array]:
+    def _of_numbers(self, fold: int, numbers: NDArray[np.uint64]) -> Parts:
         places = self._places(numbers) >> np.uint64(32)
         if self.n_folds == 1:
             is_held = places < int(self.held_out * 2**32)
         else:
             is_held = (places * np.uint64(self.n_folds)) >> np.uint64(32) == fold
-        return (~is_held).astype(np.float64), is_held.astype(np.float64)
+        return ~is_held, is_held
 
     def _places(self, numbers: NDArray[np.uint64]) -> NDArray[np.uint64]:
         return numbers * np.uint64(GOLDEN) + np.uint64(self.seed * SEED_STEP % 2**64)
@@ -171,7 +174,7 @@ class ListedFolds:
         """See `Folds`."""
         return len(self.splits)
 
-    def counts(self, fold: int, rows: range) -> tuple[Array, Array]:
+    def counts(self, fold: int, rows: range) -> Parts:
         """See `Folds`."""
 
         def among(numbers: NDArray[np.intp]) -> Array:

@@ -145,7 +145,7 @@ def _joined(parts: list[Any]) -> Any:
     if isinstance(first, WeightedRows):
         return replace(first, **{name: of(name) for name in ("features", "targets", "weights", "offsets", "fold_keys")})
     if isinstance(first, CategoricalRows):
-        return CategoricalRows(first.layout, of("numbers"), of("positions"))
+        return CategoricalRows(first.layout, of("numbers"), np.concatenate([part.positions[:] for part in parts]))
     if isinstance(first, np.ndarray):
         return np.concatenate(parts)
     import scipy.sparse as sp
