@@ -41,16 +41,27 @@ def ranges_with_all_rows(counts: Array, tags: Array) -> Ranges:
     >>> ranges_with_all_rows(np.array([2, 1, 1, 2, 3]), np.array([101, 100, 10, 101, 111])).tolist()
     [[2, 4]]
     """
-    sums = np.rint([counts, tags]).astype(np.int64)
-    (n_rows, all_tags), (counts_before, tags_before) = sums[:, -1], np.cumsum(sums, axis=1) - sums
-    ends = np.minimum(np.searchsorted(counts_before, counts_before + n_rows), len(counts) - 1)
-    has_all = (counts_before[ends] - counts_before == n_rows) & (tags_before[ends] - tags_before == all_tags)
-    starts, found, end = np.flatnonzero(has_all), [], 0
-    while (place := np.searchsorted(starts, end)) < len(starts):
-        start, end = starts[place], ends[starts[place]]
-        if end - start > 1:
-            found.append((start, end))
+    counts_before, tags_before = map(_sums_before, (counts, tags))
+    n_rows, all_tags, last = round(counts[-1]), round(tags[-1]), len(counts) - 1
+    found, first, length = [], 0, 1
+    while first < last:  # a range mostly begins at the end of another one, so that few columns are tried
+        own = slice(first, min(first + length, last))
+        ends = np.minimum(np.searchsorted(counts_before, counts_before[own] + n_rows), last)
+        has_all = (counts_before[ends] - counts_before[own] == n_rows) & (tags_before[ends] - tags_before[own] == all_tags)
+        if not has_all.any():
+            first, length = own.stop, min(16 * length, vectors.PART_LENGTH)
+            continue
+        start, first, length = first + int(has_all.argmax()), int(ends[has_all.argmax()]), 1
+        if first - start > 1:
+            found.append((start, first))
     return np.array(found, np.intp).reshape(-1, 2)
+
+
+def _sums_before(numbers: Array) -> NDArray[np.int64]:
+    """Return for each of some whole numbers the sum of those before it."""
+    sums = np.zeros(len(numbers), np.int64)
+    vectors.mapped(lambda own: np.rint(own).astype(np.int64), numbers[:-1], out=sums[1:])
+    return sums.cumsum(out=sums)
 
 
 @dataclass(frozen=True, eq=False)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.compute.vectors import Array
+from goco_mpi.compute.vectors import Array, copied
 from goco_mpi.core.attendance import Attendance
 from goco_mpi.protocol.counters import CumulativeCost
 from goco_mpi.protocol.observed_rounds import Rounds
@@ -90,7 +90,7 @@ class Snapshots(Observer):
     def _append(self, round_: int, time_s: float, rank: Rounds, with_params: bool = True) -> None:
         self.rounds.append(round_)
         self.times_s.append(time_s)
-        self.params.append(rank.result.copy() if with_params else np.empty(0))
+        self.params.append(copied(rank.result) if with_params else np.empty(0))
         self.costs.append(rank.cost())
         self.attendances.append(rank.attendance)
         self.errors[round_] = -rank.merit()[1]

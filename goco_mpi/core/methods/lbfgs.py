@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, cast
 
-from goco_mpi.compute.vectors import Array
+from goco_mpi.compute.vectors import Array, copied
 from goco_mpi.core.methods.base import Method, State, WorkerContext
 from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.core.table import POSITIVE, Auto, Number
@@ -102,13 +102,13 @@ class Lbfgs(Method[Any]):
         if plan is not None:
             from goco_mpi.linear.paths.path_run import PathRun
 
-            return PathRun(cast("Problem", problem), plan, params.copy(), tolerance, self._refit)
+            return PathRun(cast("Problem", problem), plan, copied(params), tolerance, self._refit)
 
         def one_fit(state: Any, watch: Watch) -> Sums[Solution]:
             return minimize(problem, state, tolerance, watch=watch)
 
         algorithm: Callable[[Any, Watch], Sums[Solution]] = one_fit
-        first: InterimResult = Start(params.copy())
+        first: InterimResult = Start(copied(params))
         if self._refit is not None:
             from goco_mpi.linear.refit import RefitState, score_and_refit
 

@@ -26,6 +26,11 @@ class MaskedWeights(np.lib.mixins.NDArrayOperatorsMixin):
     def __init__(self, weights: Array, mask: NDArray[np.bool_], total: float = 1.0) -> None:
         self._weights, self._mask, self._total, self.shape = weights, mask, total, mask.shape
 
+    @property
+    def n_marked(self) -> int:
+        """The number of rows that the mask keeps."""
+        return int(np.count_nonzero(self._mask))
+
     def __len__(self) -> int:
         return len(self._mask)
 

@@ -21,6 +21,7 @@ from goco_mpi.compute.abandoning import optional
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives import loss_kernels
 from goco_mpi.linear.objectives.features import Buffers, nbytes
+from goco_mpi.linear.objectives.masked_weights import MaskedWeights
 from goco_mpi.linear.objectives.matrix import CACHED_BYTES
 from goco_mpi.linear.objectives.weighted_rows import WeightedRows
 
@@ -33,6 +34,8 @@ BLOCKS_PER_STEP = 8
 """Blocks of each thread between two looks for messages, if there are several threads to wake."""
 MAX_OUTPUTS = 1 << 21
 """Rows times classes that are stored at a time, unless the rows or their parameters take about as much memory."""
+FEW_WEIGHTS = 12
+"""Time of an expanded row, relative to one in tiles."""
 MIN_GROUP = 10
 """Classes that are always taken together."""
 
@@ -89,11 +92,18 @@ class GradientPass:
     def _waves(self, in_steps: bool) -> Iterator[Wave]:
         # The loss alone needs no vector in each thread, and is not worth the making of tiles from CSR rows.
         matrix, is_single = self._rows.matrix, self._objective.n_outputs == 1
-        tiles = matrix.tiles if self._out is not None or (matrix.has_table_tiles and is_single) else None
+        is_tiled = self._out is not None or (matrix.has_table_tiles and is_single and not self._has_few_weights())
+        tiles = matrix.tiles if is_tiled else None
         if tiles is not None and self._out is None:
             table = self._params if len(self._params) == matrix.n_columns else self._params[matrix.columns]
             return self._of_all_classes(tiles, table.reshape(-1, 1), None, in_steps)
         return self._of_blocks(in_steps) if tiles is None else self._of_tiles(tiles, in_steps)
+
+    def _has_few_weights(self) -> bool:
+        """Return whether so few rows of a fold count that it pays to expand them."""
+        weights = self._rows.weights
+        is_compiled = loss_kernels.supports(self._objective.name, self._rows)
+        return is_compiled and isinstance(weights, MaskedWeights) and FEW_WEIGHTS * weights.n_marked < len(weights)
 
     def _of_blocks(self, in_steps: bool) -> Iterator[Wave]:
         objective, rows, out, matrix = self._objective, self._rows, self._out, self._rows.matrix

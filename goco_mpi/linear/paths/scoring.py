@@ -8,6 +8,7 @@ from collections.abc import Callable
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.model_scores import scores_of
 from goco_mpi.linear.objectives import WeightedRows
@@ -35,7 +36,7 @@ def held_out_scores(held_out: Problem, params: Array, criterion: str) -> Sums[tu
     def first_term(piece: int) -> Array:
         rows = held_out.read(piece)
         of_outputs = rows.weights @ outputs(rows) if criterion == "auc" else 0.0
-        return np.array([rows.weights.sum(), objective.loss(params, rows), of_outputs])
+        return np.array([vectors.total(np.sum, rows.weights), objective.loss(params, rows), of_outputs])
 
     def squares(piece: int) -> Array:
         rows = held_out.read(piece)

@@ -72,7 +72,7 @@ class PathState(InterimResult):
     @classmethod
     def first(cls, params: Array) -> PathState:
         """Return the state before the first sum."""
-        return cls(first_params=params, solver=Start(np.zeros_like(params)))
+        return cls(first_params=params, solver=Start(np.zeros(params.shape)))
 
     @property
     def has_chosen(self) -> bool:

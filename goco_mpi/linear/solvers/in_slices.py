@@ -27,6 +27,8 @@ from goco_mpi.pieces.sums import Sums, Team, agreed
 
 def in_slices(state: SolverState, problem: Problem, watch: Watch) -> Sums[SolverState]:
     """Return a state in slices if that saves time, and otherwise the same one."""
+    if isinstance(state, SlicedState):  # it has the slices of the fit before
+        return replace(state, watch=watch, period=None if watch.period is None else watch.period())
     if not isinstance(state, LbfgsState) or len(state.l2) < slicing.MIN_SLICED or state.course.fraction < 1.0:
         return state
     team: Team = yield Team()
@@ -34,7 +36,12 @@ def in_slices(state: SolverState, problem: Problem, watch: Watch) -> Sums[Solver
     if team.n_parts == 1 or 2 * max(map(len, heads)) > len(columns.used):
         return state
     slices = _slices(state, problem, team, np.unique(np.concatenate(heads)))
-    local = _converted(state, slices.local, slices.local(state.l2, filler=1.0), slices.places(heads[0]))
+    return sliced(state, slices, watch)
+
+
+def sliced(state: LbfgsState, slices: Slices, watch: Watch) -> SlicedState:
+    """Return a state in some slices, whose common columns have the heads of its plans."""
+    local = _converted(state, slices.local, slices.local(state.l2, filler=1.0), slices.places(state.course.plan.head))
     period = None if watch.period is None else watch.period()
     return SlicedState(
         n_passes=state.n_passes, local=local, slices=slices, whole=state, l2=state.l2, watch=watch, period=period
@@ -91,6 +98,9 @@ class SlicedState(SolverState):
                 course = replace(local.course, idle=IdleCount())  # their differences may have stalled the steps
                 again = replace(local, ending=None, search=local.search.restarted(), course=course)
                 return (yield from state._joined(again))
+            if self.watch.needs_matrix and problem.is_lean:  # the next fit goes on in these slices
+                ended = replace(local, search=local.search.only_point())
+                return (yield from replace(state, local=ended, ending=local.ending, has_moved=True).with_params())
             matrix = local.matrix if self.watch.needs_matrix else None
             return (yield from state._joined(replace(local, matrix=matrix, search=local.search.only_point())))
         if self.watch.is_due is not None and (yield from agreed(self.watch.is_due(), is_own=True)):

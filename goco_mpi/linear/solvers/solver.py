@@ -20,6 +20,8 @@ def minimize(
 ) -> Sums[Solution]:
     """Iterate from a `Start` or a later state until the solver ends, or would take a sum beyond ``max_passes``.
 
+    With a negative limit, the result is the point of the state.
+
     Raises
     ------
     ArgumentError
@@ -39,7 +41,7 @@ def minimize(
         if isinstance(state, SlicedState):
             state = yield from state.on_this_rank(cast("Problem", problem), watch)
         yield reached()
-    while state.ending is None:
+    while state.ending is None and max_passes >= 0:
         if slices_begin and (sliced := (yield from in_slices(state, cast("Problem", problem), watch))) is not state:
             state, slices_begin = sliced, False
         iteration = state.iterate(problem, tolerance)
