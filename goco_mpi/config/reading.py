@@ -271,6 +271,8 @@ def change_keys(raw: dict[str, Any], settings: Mapping[str, Any], where: str = "
             return "model.kind" in settings
         if name == "method.momentum" and _kind(raw) == "allreduce" and not _passes_momentum_on(raw, before):
             return True
+        if name == "data.hashed":
+            return "data.max_categories" in settings
         if name == "method.tolerance" and given[name] == AUTO:
             return "method.kind" in settings and _kind(raw) != EXACT
         if name not in known:

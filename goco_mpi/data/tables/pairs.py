@@ -55,7 +55,7 @@ class Pair(msgspec.Struct, frozen=True):
 
     def keys_of(self, first: NDArray[Any], second: NDArray[Any]) -> NDArray[np.int64]:
         """Return the keys for the positions of two categories. An unseen one has -1, and adds nothing."""
-        return np.asarray((first.astype(np.int64) + 1) * (self.n_second + 1) + (second + 1))
+        return np.asarray((first.astype(np.int64) + 1) * (self.n_second + 1) + second + 1)
 
     def parts(self) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
         """Return the positions of the two categories of each of the ``keys``."""

@@ -31,6 +31,7 @@ ADDED_KEYS = (
             "data.bins",
             "data.pairs",
             "data.loose_forms",
+            "data.hashed",
             "model.standard_errors",
             "placement.nodes",
         ),
