@@ -80,7 +80,9 @@ class RunSamples(Samples):
             rows = replace(rows, features=with_csr_sums(rows.features))
         if self.labels is not None:
             vectors.mapped(self.labels.encode, rows.targets, out=rows.targets)
-        vectors.mapped(lambda own: own * (n_train / self.total_weight) * (1.0 / n_train), rows.weights, out=rows.weights)
+        vectors.mapped(
+            lambda own: own * (n_train / self.total_weight) * (1.0 / n_train), rows.weights, out=rows.weights
+        )
         return replace(rows, is_test=self.split.test_marks(parts))
 
     def prepare(

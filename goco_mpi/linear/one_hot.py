@@ -47,7 +47,9 @@ def ranges_with_all_rows(counts: Array, tags: Array) -> Ranges:
     while first < last:  # a range mostly begins at the end of another one, so that few columns are tried
         own = slice(first, min(first + length, last))
         ends = np.minimum(np.searchsorted(counts_before, counts_before[own] + n_rows), last)
-        has_all = (counts_before[ends] - counts_before[own] == n_rows) & (tags_before[ends] - tags_before[own] == all_tags)
+        has_all = (counts_before[ends] - counts_before[own] == n_rows) & (
+            tags_before[ends] - tags_before[own] == all_tags
+        )
         if not has_all.any():
             first, length = own.stop, min(16 * length, vectors.PART_LENGTH)
             continue
