@@ -30,6 +30,7 @@ ON_REQUEST = (
     "workloads",
     "cores",
     "scaling",
+    "weak_scaling",
     "slow_nodes",
     "gossip",
     "momentum",

@@ -1,19 +1,12 @@
-"""The processor time of the busiest rank in a fit, on a machine with fewer cores than ranks.
-
-Waiting is not counted. A pause lasts some milliseconds, and a short look for messages between two pauses is subtracted.
-The clock of the sums stands still, so that no rank seems late and none computes the pieces of another.
-"""
+"""The processor time of the busiest rank in a fit. Waiting is not counted; see `benchmarks.pauses`."""
 
 from __future__ import annotations
 
 import json
 import os
-import statistics
 import sys
 import tempfile
-import threading
 import time
-from collections import defaultdict
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -21,10 +14,8 @@ import numpy as np
 import scipy.sparse as sp
 
 from benchmarks.measuring import Setup
+from benchmarks.pauses import PAUSE_S, YIELDING, Pauses
 from benchmarks.workload_data import TOLERANCE, load
-
-PAUSE_S, LONGEST_LOOK_S = 4e-3, 3e-4
-YIELDING = {"OMP_NUM_THREADS": "1", "MPIR_CVAR_ENABLE_HEAVY_YIELD": "1", "OMPI_MCA_mpi_yield_when_idle": "1"}
 
 
 class Work(NamedTuple):
@@ -49,33 +40,6 @@ def launch(setup: Setup, n_ranks: int, name: str) -> list[Work]:
     return [Work(*fit) for fit in json.loads(printed)]
 
 
-class Pauses:
-    """Replaces the functions with which a thread pauses, and measures the processor time of polling."""
-
-    def __init__(self) -> None:
-        self.sleep, self._woke_s = time.sleep, dict[int, float]()
-        self._between_s: dict[int, list[float]] = defaultdict(list)
-        self._within_s: list[float] = []
-
-    def __call__(self, seconds: float = 0.0) -> None:
-        """Pause this thread."""
-        thread, began_s = threading.get_ident(), time.thread_time()
-        if thread in self._woke_s:
-            self._between_s[thread].append(began_s - self._woke_s[thread])
-        self.sleep(max(seconds, PAUSE_S))
-        self._woke_s[thread] = time.thread_time()
-        self._within_s.append(self._woke_s[thread] - began_s)
-
-    def polling_s(self) -> float:
-        """Return the time since the last call. A longer time between two pauses counts as one usual look."""
-        between, within, self._between_s, self._within_s = self._between_s, self._within_s, defaultdict(list), []
-        total = sum(within)
-        for seconds in list(between.values()):
-            looks = [one for one in seconds if one < LONGEST_LOOK_S]
-            total += sum(looks) + (len(seconds) - len(looks)) * statistics.median(looks or [0.0])
-        return total
-
-
 def _mapped(folder: Path) -> tuple[Any, Any]:
     arrays = {path.stem: np.asarray(np.load(path, "r")) for path in folder.iterdir()}
     for array in arrays.values():
@@ -88,9 +52,7 @@ def _mapped(folder: Path) -> tuple[Any, Any]:
 
 def main(folder: str, repeats: str) -> None:
     """Fit the rows in a folder on this rank. Rank 0 prints the `Work` of each fit."""
-    pauses, real_clock, start_s = Pauses(), time.perf_counter, time.perf_counter()
-    vars(time).update(sleep=pauses, perf_counter=lambda: start_s + 1e-7 * (real_clock() - start_s))
-    vars(os).update(sched_yield=pauses)
+    pauses = Pauses.install()
     from mpi4py import MPI
 
     from goco_mpi import LogisticRegression

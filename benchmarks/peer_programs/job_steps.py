@@ -32,15 +32,17 @@ def _rows(table: Path, target: str, positive: str) -> tuple[Any, Any, list[str],
     return rows, pl.col(target).cast(pl.String) == positive, numbers, categories
 
 
-def convert(table: Path, target: str, positive: str) -> None:
-    """Write a table in the text format of Vowpal Wabbit, as a stream and on all cores."""
+def convert(table: Path, target: str, positive: str, out: str = "") -> None:
+    """Write a table in the text format of Vowpal Wabbit, as a stream and on all cores. ``-`` is the standard output."""
     rows, is_positive, numbers, categories = _rows(table, target, positive)
     parts = [pl.when(is_positive).then(pl.lit("1 |")).otherwise(pl.lit("-1 |"))]
     parts += [pl.format(f"n{place}:{{}}", name) for place, name in enumerate(numbers)]
     if words := [pl.format(f"{place}={{}}", name) for place, name in enumerate(categories)]:
         parts.append(pl.concat_str(words, separator="\t", ignore_nulls=True).str.replace_many([*" :|\n"], ["_"] * 4))
     lines = rows.select(pl.concat_str(parts, separator=" ", ignore_nulls=True))
-    lines.sink_csv(table.with_suffix(".vw"), include_header=False, quote_style="never")
+    lines.sink_csv(
+        sys.stdout.buffer if out == "-" else table.with_suffix(".vw"), include_header=False, quote_style="never"
+    )
 
 
 def _encoded(table: Path, target: str, positive: str, moments: Any = None) -> tuple[Any, Any, Any]:
