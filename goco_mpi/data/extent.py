@@ -20,14 +20,14 @@ class Extent(NamedTuple):
     n_features : int
     n_words : int
         The categories of a table that are not hashed.
-    widest : int
-        The features of its largest categorical column.
+    widths : tuple of int
+        The features of each of its categorical columns.
     """
 
     growth: float
     n_features: int
     n_words: int = 0
-    widest: int = 0
+    widths: tuple[int, ...] = ()
 
 
 def values_in_all(blocks: Sequence[NDArray[Any]], growth: float) -> int:

@@ -17,7 +17,7 @@ from typing import Any, Generic, Protocol, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.compute import threads, vectors
+from goco_mpi.compute import threads
 from goco_mpi.data.block_source import BlockSource
 from goco_mpi.data.extent import Extent
 from goco_mpi.data.files.block_files import Block, BlockFiles, WrongCutError
@@ -128,7 +128,6 @@ class ParsedSource(BlockSource, Generic[P]):
         InputError
             On all ranks, for the first wrong block.
         """
-        vectors.keep_freed()
         while True:
             summary = new_summary()
             with contextlib.closing(Progress(f"reading {self.name!r}", self._group.rank)) as progress:

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-import numpy as np
-
 from goco_mpi.compute import threads
 from goco_mpi.config.layout import Layout
 from goco_mpi.data.extent import Extent
@@ -28,8 +26,8 @@ WORD_BYTES = 200
 """A category of a table: as text in Python, in the stored encoding, and in its hash table."""
 ROW_BYTES = 48
 """The vectors with a number per row."""
-CODE_BYTES, RARE_WORD_BYTES, MANY_VALUES = 4, 4, 1 << 13
-"""A cell of a category while it is read, and its part of the block's words if the column has so many values."""
+RARE_WORD_BYTES, MANY_VALUES = 4, 1 << 13
+"""A cell's part of the words of its block while it is read, if its column has so many values."""
 SPLIT_BYTES = 18
 """The arrays over all rows, per row, unless each rank only lists its own rows."""
 WHOLE_VECTORS, SLICED_VECTORS, HESSIAN_COPIES = 18, 14, 4
@@ -48,7 +46,7 @@ class PeakMemory(NamedTuple):
 def peak_memory(source: Source, extent: Extent, samples: RunSamples, layout: Layout) -> PeakMemory:
     """Return the estimate for a source that one process has opened. Ranks are taken to have as many threads as it."""
     n_ranks = layout.n_workers
-    row = _row_size(source, samples)._replace(n_features=extent.n_features, widest=extent.widest)
+    row = _row_size(source, samples)._replace(n_features=extent.n_features, widths=extent.widths)
     n_all, n_train = extent.growth * source.n_samples, extent.growth * samples.split.n_train
     n_own, n_test = n_train / n_ranks, (n_all - n_train) / n_ranks
     n_held = n_train * int(layout.placement.load.max()) / layout.placement.n_shards
@@ -100,8 +98,7 @@ def _loading(source: Source, row: RowSize, n_all: float, n_read: float, n_ranks:
         return final
     parsed = row.stored
     if source.layout is not None:
-        widths = np.diff(source.layout.starts)
-        of_words = CODE_BYTES * len(widths) + RARE_WORD_BYTES * int(np.count_nonzero(widths > MANY_VALUES))
+        of_words = row.position_bytes * len(row.widths) + RARE_WORD_BYTES * sum(n > MANY_VALUES for n in row.widths)
         parsed = row.value_bytes * len(source.layout.means) + of_words
     return max(final, n_parsed * (parsed + ROW_BYTES) + _reading(source))
 

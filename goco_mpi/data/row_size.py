@@ -10,6 +10,7 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import method_class
 from goco_mpi.data.source import Source
 from goco_mpi.linear.objectives.matrix import ALWAYS_TILED_COLUMNS, MIN_TILED_COLUMNS
+from goco_mpi.linear.objectives.positions import smallest_type
 
 TILED_VALUE_BYTES, TILED_ONE_BYTES = 12, 3
 """Size of an entry in `goco_mpi.linear.objectives.tiles`. A one takes 2 bytes in a frequent column, otherwise 4."""
@@ -25,8 +26,8 @@ class RowSize(NamedTuple):
     n_values, n_ones : float
         The stored entries that differ from 1, and the others. Dense rows have only the first.
     form : {'dense', 'csr', 'compact'}
-    widest : int
-        The features of the largest categorical column, if that is known.
+    widths : tuple of int
+        The features of each categorical column, if they are known.
 
     Examples
     --------
@@ -39,12 +40,14 @@ class RowSize(NamedTuple):
     n_values: float
     n_ones: float = 0
     form: str = "dense"
-    widest: int = 0
+    widths: tuple[int, ...] = ()
 
     @property
-    def position_bytes(self) -> int:
-        """Bytes of a category in compact rows."""
-        return 2 if self.widest <= 2**16 and self.n_features <= self.n_ones * 2**16 + 2 * self.n_values else 4
+    def position_bytes(self) -> float:
+        """Mean bytes of a category in compact rows."""
+        if self.widths:
+            return float(np.mean([smallest_type(width).itemsize for width in self.widths]))
+        return 2 if self.n_features <= self.n_ones * 2**16 + 2 * self.n_values else 4
 
     @property
     def stored(self) -> float:

@@ -68,8 +68,10 @@ class PenaltyPath:
             return f"{name} is not chosen yet: {record['scored']} of {record['fits']} fits are scored"
         (ratio, place), n_folds = record["best"], len(record["losses"])
         mixture = f" with l1_ratio = {record['l1_ratios'][ratio]:g}" * (len(record["l1_ratios"]) > 1)
+        best = record["values"][ratio][place]
+        among = " among" if record["chosen"] == best else f" beside {best:.4g}, the best of"
         return (
-            f"chose {name} = {record['chosen']:.4g}{mixture} among {record['fits'] // n_folds}: {self.measure} "
+            f"chose {name} = {record['chosen']:.4g}{mixture}{among} {record['fits'] // n_folds}: {self.measure} "
             f"{self.curve()[0][ratio, place]:.5g} on {f'{n_folds} folds' if n_folds > 1 else 'the held-out rows'}"
         )
 
@@ -104,8 +106,8 @@ class PenaltyPath:
             style = line_style(number)
             axes.plot(own, mean, marker=".", linewidth=1.7, label=f"l1_ratio = {ratios[number]:g}", **style)
             axes.fill_between(own, mean - error, mean + error, color=style["color"], alpha=0.18, linewidth=0)
-        if self.record["best"] is not None:
-            axes.plot(self.record["chosen"], means[*self.record["best"]], "o", color=line_style(len(ratios))["color"])
+        if (best := self.record["best"]) is not None:
+            axes.plot(values[*best], means[*best], "o", color=line_style(len(ratios))["color"])
         if (values > 0.0).all():
             axes.set_xscale("log")
         elif values.any():

@@ -266,7 +266,7 @@ def test_other_round_or_gradient_is_detected_without_checksum(
 def test_missing_step_or_end_is_detected(copy: Path, rank: int, capsys: pytest.CaptureFixture[str]) -> None:
     original = read_tables(copy, "events")
     with_gradient = np.flatnonzero(original[rank][:, 1] != NONE)
-    for row in (with_gradient[1], with_gradient[-1], len(original[rank]) - 1):
+    for row in (with_gradient[:2][-1], with_gradient[-1], len(original[rank]) - 1):  # the slow rank may have one
         tables = list(original)
         tables[rank] = np.delete(tables[rank], row, axis=0)
         assert_caught(copy, tables, capsys)

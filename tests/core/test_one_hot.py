@@ -9,6 +9,7 @@ import sklearn.linear_model
 
 from goco_mpi import LogisticRegression, Ridge
 from goco_mpi.linear.objectives import LinearLoss, WeightedRows
+from goco_mpi.linear.one_hot import ranges_with_all_rows
 from goco_mpi.linear.problem import Problem, measure_columns
 from goco_mpi.pieces.sums import Computation, in_one_piece
 
@@ -80,3 +81,9 @@ def test_a_warm_start_need_not_be_balanced():
     expected = model.coef_.copy()
     model.coef_[0, 1:400] += 0.5
     np.testing.assert_allclose(model.fit(x, classes).coef_, expected, atol=1e-4)
+
+
+def test_a_range_is_found_behind_any_number_of_other_columns():
+    for n_others in 0, 1, 16, 17, 18, 273, 70_000:
+        counts, tags = [*[2] * n_others, 1, 2, 3], [*[11] * n_others, 1, 110, 111]  # the rows have 1, 10 and 100
+        assert ranges_with_all_rows(np.array(counts), np.array(tags)).tolist() == [[n_others, n_others + 2]]

@@ -6,7 +6,8 @@ import numpy as np
 import pytest
 
 from goco_mpi.compute import kernels, threads
-from goco_mpi.linear.objectives import Logistic, WeightedRows, matrix
+from goco_mpi.linear import checksums
+from goco_mpi.linear.objectives import Logistic, WeightedRows, matrix, positions
 from goco_mpi.linear.objectives.categorical import CategoricalRows, Layout
 
 pytestmark = pytest.mark.skipif(kernels.compiled is None, reason="needs the compiled kernels")
@@ -16,19 +17,20 @@ pytestmark = pytest.mark.skipif(kernels.compiled is None, reason="needs the comp
 def small_tiles(monkeypatch):
     monkeypatch.setattr(matrix, "ALWAYS_TILED_COLUMNS", 1)
     monkeypatch.setattr(threads, "MIN_TASK_BYTES", 2000)
+    monkeypatch.setattr(positions, "MANY_ROWS", 100)
 
 
 def random_piece(rng):
     """Return some rows within a larger table, and their dense matrix."""
     n_rows, n_numbers, dtype = rng.choice([1, 2, 63, 130, 1001]), rng.integers(5), rng.choice(["f8", "f4"])
-    widths, has_gaps = rng.choice([1, 3, 40, 300], rng.integers(1, 7)), rng.random(n_numbers) < 0.6
+    widths, has_gaps = rng.choice([1, 3, 40, 256, 257], rng.integers(1, 9)), rng.random(n_numbers) < 0.6
     starts = np.cumsum([n_numbers + has_gaps.sum(), *widths], dtype=np.int32)
     layout = Layout(rng.normal(size=n_numbers), np.flatnonzero(has_gaps).astype(np.int32), starts, rng.random() < 0.5)
     rows = CategoricalRows.empty(layout, n_rows + 7, dtype).chosen(slice(3, n_rows + 3))
     gaps = (rng.random(rows.numbers.shape) < 0.3) & has_gaps
     rows.numbers[:] = np.where(gaps, np.nan, rng.integers(-1, 3, gaps.shape) * rng.choice([0, 1, 0.3], n_numbers))
     rows.positions[:] = rng.integers(widths, size=rows.positions.shape)
-    ones = [np.eye(width)[own] for width, own in zip(widths, rows.positions.T, strict=True)]
+    ones = [np.eye(width)[own] for width, own in zip(widths, rows.positions[:].T, strict=True)]
     numbers = np.where(gaps, layout.means.astype(dtype), rows.numbers)
     return rows, np.hstack([numbers, gaps[:, has_gaps], *ones, np.ones((n_rows, int(layout.intercept)))])
 
@@ -60,8 +62,8 @@ def test_long_columns_are_read_in_place():
     rng, n_rows = np.random.default_rng(0), 150_000
     rows = CategoricalRows.empty(Layout(np.ones(1), np.empty(0, "i4"), np.array([1, 4, 70_004], "i4")), n_rows, "f8")
     rows.numbers[:], rows.positions[:] = 2.0, rng.integers([3, 70_000], size=(n_rows, 2))
-    features = np.column_stack([np.zeros(n_rows, int), rows.positions + np.array([1, 4])])
-    for n, width, n_copied in (n_rows, 1, 0), (n_rows, 2, 0), (100, 1, 400):
+    features = np.column_stack([np.zeros(n_rows, int), rows.positions[:] + np.array([1, 4])])
+    for n, width, n_copied in (n_rows, 1, 0), (n_rows, 2, 0), (100, 1, 200):
         found = matrix.Matrix(rows.chosen(slice(0, n)))
         places, entries = found.columns.searchsorted(features[:n]), np.array([[2.0], [1.0], [1.0]])
         table, values = rng.normal(size=(found.n_columns, width)), rng.normal(size=(n, width))
@@ -70,7 +72,7 @@ def test_long_columns_are_read_in_place():
         np.testing.assert_allclose(found.pull_back(values)[0], sums, atol=1e-9)
         assert found.tiles.n_bytes == n_copied
     for wrong in -1, 70_000:
-        rows.positions[-1, 1] = wrong
+        rows.positions[-1:] = [[0, wrong]]
         with pytest.raises(ValueError, match="outside its column"):
             matrix.Matrix(rows).times(table)
 
@@ -90,6 +92,33 @@ def test_rows_with_most_categories_are_not_copied():
     rows = CategoricalRows.empty(Layout(np.ones(1), np.empty(0, np.int32), np.array([1, 51, 101], np.int32)), 50, "f8")
     rows.numbers[:], rows.positions[:] = 2.0, np.arange(50)[:, None]
     assert [matrix.Matrix(rows.chosen(slice(5, end))).tiles.n_bytes for end in (45, 15)] == [0, 2 * 2 * 10]
-    rows.positions[-1, 0] = 50
+    rows.positions[-1:] = [[50, 0]]
     with pytest.raises(ValueError, match="outside its column"):
         matrix.Matrix(rows).times(np.ones((101, 1)))
+
+
+def test_each_column_has_its_own_bytes_and_the_checksum_of_common_ones():
+    widths, n_rows = np.array([256, 2, 257, 1 << 16, 3, (1 << 16) + 1]), 500
+    layout = Layout(np.ones(1), np.empty(0, np.int32), np.cumsum([1, *widths], dtype=np.int32))
+    given = (widths - 1 - np.random.default_rng(0).integers(2, size=(n_rows, 6))).astype(np.int32)
+    rows = CategoricalRows.empty(layout, n_rows, "f8")
+    rows.numbers[:], rows.positions[:] = 2.0, given
+    assert rows.positions.nbytes == n_rows * (1 + 1 + 2 + 2 + 1 + 4)
+    np.testing.assert_array_equal(rows.chosen(np.array([7, 3])).positions[:], given[[7, 3]])
+    assert checksums.of_arrays([rows.positions], None) == checksums.of_arrays([given], None)
+
+
+@pytest.mark.parametrize("part", [0.03, 0.8])
+def test_a_fold_has_the_loss_and_gradient_of_its_rows_without_a_vector_of_weights(part):
+    n_masked = 0
+    for rng in map(np.random.default_rng, range(20)):
+        rows, dense = random_piece(rng)
+        signs, weights = rng.choice([-1.0, 1.0], len(dense)), rng.random(len(dense))
+        params, is_in = rng.normal(size=dense.shape[1]), rng.random(len(dense)) < part
+        fold, objective = WeightedRows(rows, signs, weights).with_parts(is_in, 4.0), Logistic(len(params), 0.0)
+        n_masked += not isinstance(fold.weights, np.ndarray)
+        margins, own = signs * (dense @ params), weights * is_in / 4.0
+        assert objective.loss(params, fold) == pytest.approx(own @ np.logaddexp(0.0, -margins), rel=1e-12)
+        expected = -(own * signs / (1.0 + np.exp(margins))) @ dense
+        np.testing.assert_allclose(objective.gradient(params, fold), expected, atol=1e-11)
+    assert n_masked > 10

@@ -16,7 +16,7 @@ from goco_mpi.data.files.block_files import WrongCutError
 from goco_mpi.data.files.listing import list_files
 from goco_mpi.data.parsed_source import CellError
 from goco_mpi.data.readers import open_source, svmlight
-from goco_mpi.data.tables import arrays, encoding
+from goco_mpi.data.tables import arrays
 from goco_mpi.errors import InputError
 
 N_CASES = int(os.environ.get("GOCO_FUZZ_CASES", "150"))
@@ -99,4 +99,17 @@ def test_compiled_svmlight_parser_has_the_bits_of_scikit_learn(monkeypatch):
 def test_hashes_are_those_of_scikit_learn():
     rng = random.Random(3)
     words = ["".join(rng.choices("ab0ü字", k=rng.randrange(12))) for _ in range(N_CASES)]
-    assert encoding._hashes(arrays.texts(words)[1:]).tolist() == [murmurhash3_32(word) for word in words[1:]]
+    assert arrays.hashes(arrays.texts(words)[1:]).tolist() == [murmurhash3_32(word) for word in words[1:]]
+
+
+def test_words_are_found_and_told_apart_as_by_a_dict():
+    rng = random.Random(4)
+    for _ in range(N_CASES // 3):
+        given, asked = (
+            ["a" * rng.choice([0, 0, 64]) + "".join(rng.choices("ab\0ü", k=rng.randrange(5))) for _ in range(n)]
+            for n in rng.choices([1, 5, 70, 400], k=2)
+        )
+        places, cut = {word: place for place, word in enumerate(dict.fromkeys(given))}, rng.randrange(len(given))
+        known = arrays.different_words([arrays.texts(given)[:cut], arrays.texts(given)[cut:]])
+        assert known.to_pylist() == list(places)
+        assert arrays.WordIndex(known).find(arrays.texts(asked)).tolist() == [places.get(word, -1) for word in asked]

@@ -13,7 +13,7 @@ from goco_mpi.data import run_samples
 from goco_mpi.data.files import text_files
 from goco_mpi.data.readers import open_source
 from goco_mpi.linear import checksums
-from goco_mpi.linear.objectives import categorical, table_tiles
+from goco_mpi.linear.objectives import positions, table_tiles
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
 
@@ -42,8 +42,7 @@ def test_a_replay_has_the_bits_of_its_run(tmp_path, monkeypatch, n_columns, is_e
 @pytest.mark.variants("all")
 @pytest.mark.parametrize("is_earlier", [True, False])
 def test_a_long_column_is_replayed_with_the_bits_of_its_run(tmp_path, monkeypatch, is_earlier):
-    monkeypatch.setattr(categorical, "position_type", lambda _: np.dtype(np.int32))
-    monkeypatch.setattr(table_tiles, "position_type", categorical.position_type)
+    monkeypatch.setattr(positions, "smallest_type", lambda _: np.dtype(np.int32))
     with monkeypatch.context() as patch:
         if is_earlier:
             patch.setattr(table_tiles, "supports", lambda *_: False)

@@ -1,0 +1,104 @@
+"""``data.hashed``: columns that are hashed while they are read, and how ``goco init`` chooses them."""
+
+import tomllib
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+from sample_files import read_all
+from sklearn.utils import murmurhash3_32
+
+import goco_mpi
+from goco_mpi.cli.main import main
+from goco_mpi.config.reading import read_config
+from goco_mpi.config.schema import DataConfig
+from goco_mpi.data import first_look
+from goco_mpi.data.files import text_files
+from goco_mpi.data.readers import open_source
+from goco_mpi.data.tables.summary import Vocabulary
+from goco_mpi.data.tables.value_effects import Effect, are_below
+
+RNG, N_ROWS = np.random.default_rng(0), 3000
+NUMBERS = RNG.integers(2000, size=N_ROWS)
+COLUMNS = {
+    "words": [f"ü {number}" for number in NUMBERS],
+    "gaps": [f"w{number}" if number % 5 else None for number in NUMBERS],
+    "zeros": [f"{number:05}" for number in NUMBERS],
+    "late zeros": [f"{number + 10_000 * (row < 2500):05}" for row, number in enumerate(NUMBERS)],
+}
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(text_files, "BLOCK_BYTES", 8000)
+
+
+def write(values, name="t.csv", **others):
+    table = pd.DataFrame({"item": values, "shop": np.array([*"abc"])[NUMBERS % 3], **others, "y": NUMBERS % 7 < 3})
+    (table.to_csv if name.endswith(".csv") else table.to_parquet)(name, index=False)
+    return name
+
+
+def features(name, **keys):
+    with open_source(DataConfig(source=name, target="y", **{"max_categories": 256} | keys), 0) as source:
+        return read_all(source)[0], source.encoding
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("name", ["t.csv", "t.parquet"])
+@pytest.mark.parametrize("kind", COLUMNS)
+def test_the_features_are_those_of_a_column_that_has_too_many_values(name, kind):
+    keys = {"pairs": (("item", "shop"),), "categories": ("item",)}
+    early, late = (features(write(COLUMNS[kind], name), **keys, hashed=hashed) for hashed in (("item",), ()))
+    np.testing.assert_array_equal(early[0], late[0])
+    assert early[1].columns == late[1].columns
+
+
+def test_a_named_column_has_the_hashes_of_scikit_learn_and_no_dictionary(monkeypatch):
+    def add(self, words, add=Vocabulary.add):
+        kept.update(() if words is None else words.to_pylist())
+        add(self, words)
+
+    kept, words = set(), [f"w{number % 9}" for number in NUMBERS]
+    monkeypatch.setattr(Vocabulary, "add", add)
+    rows, _ = features(write(words), hashed=("item", "absent", "y"))
+    assert rows[:, :256].argmax(axis=1).tolist() == [abs(murmurhash3_32(word)) % 256 for word in words]
+    assert "a" in kept and "w0" not in kept
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("keys", [{"max_categories": "auto"}, {"numbers": ("item",)}, {"ignore": ("item",)}], ids=str)
+def test_other_keys_come_first(keys):
+    name = write(NUMBERS)
+    np.testing.assert_array_equal(features(name, hashed=("item",), **keys)[0], features(name, **keys)[0])
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("amounts", "dtype"), [(NUMBERS, "float32"), (NUMBERS / 7, None), (NUMBERS * 10**5, None)])
+def test_init_names_the_columns_and_a_script_can_overrule_it(monkeypatch, capsys, amounts, dtype):
+    for name in "MANY_FEATURES", "FEWEST_HASHES":
+        monkeypatch.setattr(first_look, name, 1024)
+    monkeypatch.setattr(first_look, "SMALL_EFFECT", 2.0)
+    monkeypatch.setattr("goco_mpi.linear.precision.MANY_ROWS", 1000)
+    monkeypatch.setattr("goco_mpi.linear.precision.MAX_WHOLE", 1000)
+    assert main(["init", write(COLUMNS["words"], amount=amounts), "--target=y"]) == 0
+    Path("e.toml").write_text(text := capsys.readouterr().out)
+    data = tomllib.loads(text)["data"]
+    assert (data["max_categories"], data["hashed"], data.get("dtype")) == (1024, ["item"], dtype)
+    assert read_config("e.toml").method.tolerance == "auto"
+    assert main(["run", "e.toml", "--out=early"]) == 0
+    assert main(["run", "e.toml", "--out=late", "--set=data.hashed=[]"]) == 0
+    assert main(["run", "e.toml", "--out=never", "--set=data.max_categories=5000", "--set=model.l2=0.01"]) == 0
+    early, late, never = map(goco_mpi.load_model, ["early", "late", "never"])
+    np.testing.assert_array_equal(*(one.predict_proba(pd.read_csv("t.csv")) for one in (early, late)))
+    assert (early.coef_.size, never.coef_.size) == (1024 + 4, len(set(NUMBERS)) + 4)
+    assert main(["run", "e.toml", "--out=gossip", "--set=method.kind=goco", "--set=rounds=2"]) == 0
+
+
+def test_chance_does_not_decide_whether_many_columns_are_hashed():
+    for effect, n_hashed in (0.012, 200), (0.035, 0):
+        samples = np.random.default_rng(0).normal(effect, 0.004, (200, 8))
+        assert sum(are_below([Effect(part, 0.004) for part in parts], 0.03) for parts in samples) == n_hashed
+    assert not are_below([Effect(0.0, 0.004)] * 20 + [Effect(0.05, 0.004)], 0.03)

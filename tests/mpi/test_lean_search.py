@@ -1,0 +1,151 @@
+"""``method.tolerance = "auto"`` on any number of ranks: a large classifier ends early, and other fits do not."""
+
+import functools
+from collections import Counter
+from pathlib import Path
+from unittest import mock
+
+import numpy as np
+import pandas as pd
+import pytest
+from sklearn.linear_model import LogisticRegression
+from sklearn.metrics import log_loss
+from sklearn.preprocessing import OneHotEncoder
+
+import goco_mpi as goco
+from goco_mpi.cli.main import main
+from goco_mpi.data import readers
+from goco_mpi.mpi.start import MPI
+from goco_mpi.pieces.sums import Computation, Sum
+from goco_mpi.record.run_directory import read_run
+from goco_mpi.simulate.replay_run import replay
+
+pytestmark = [pytest.mark.medium, pytest.mark.mpi(min_size=1)]
+
+N_ROWS = 12_000
+
+
+def clicks(n_values=2000, n_classes=2):
+    rng = np.random.default_rng(0)
+    codes = (n_values ** rng.random((N_ROWS, 3))).astype(int)
+    scores = 0.5 * rng.standard_normal((n_values, 3))[codes, range(3)].sum(axis=1) + rng.logistic(size=N_ROWS)
+    frame = pd.DataFrame(codes, columns=["site", "user", "item"]).map("v{}".format)
+    return frame.assign(label=np.digitize(scores, np.linspace(0.5, 1.5, n_classes - 1)))
+
+
+@pytest.fixture
+def experiment(session, tmp_path, monkeypatch):
+    """A function that writes a table, which counts as large, and returns an experiment with a search."""
+    monkeypatch.setattr(readers, "SMALL_BYTES", 0)
+    monkeypatch.setattr("goco_mpi.pieces.slices.MIN_SLICED", 1000)
+    for module in "precision", "paths.plan", "refit":
+        monkeypatch.setattr(f"goco_mpi.linear.{module}.MANY_ROWS", 5000)
+    monkeypatch.chdir(session.comm.bcast(tmp_path))
+
+    def written(frame, kind="logistic", **model):
+        session.from_root(lambda: frame.to_csv("clicks.csv", index=False))
+        data = {"source": "clicks.csv", "target": "label", "test_fraction": 0.2}
+        return {"edition": 4, "data": data, "model": {"kind": kind, "search": "auto", **model}}
+
+    return written
+
+
+def least_objective(frame, l2):
+    """Return the objective of scikit-learn's model of all rows."""
+    x, y = OneHotEncoder().fit_transform(frame.drop(columns="label")), frame.label
+    model = LogisticRegression(C=1.0 / (l2 * len(y)), solver="newton-cg", tol=1e-10).fit(x, y)
+    return log_loss(y, model.predict_proba(x)) + 0.5 * l2 * (model.coef_**2).sum()
+
+
+def sums_of(tables):
+    """Return the result of a run on one rank, and how often it takes each sum."""
+    sums, answer = Counter(), Computation.answer
+
+    def counted(computation, value):
+        sums.update([computation.request.name] if isinstance(computation.request, Sum) else [])
+        answer(computation, value)
+
+    with mock.patch.object(Computation, "answer", counted):
+        return goco.train(tables, comm=MPI.COMM_SELF), sums
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("kind", "n_classes"), [("logistic", 2), ("softmax", 3)])
+def test_a_large_classifier_ends_near_the_optimum_in_fewer_sums(experiment, kind, n_classes):
+    tables = experiment(frame := clicks(n_classes=n_classes), kind)
+    result, (alone, sums) = goco.train(tables), sums_of(tables)
+    exact, all_sums = sums_of(tables | {"edition": 3})
+    assert result.success and result.path["chosen"] == pytest.approx(alone.path["chosen"], rel=0.1)
+    assert 0.0 < result.fun / least_objective(frame, result.path["chosen"]) - 1.0 < 3e-4
+    assert exact.path["chosen"] / 3 < result.path["chosen"] < exact.path["chosen"] * 3
+    assert sums["hessian"] == 1 and "counts" not in sums and sums["gradient"] < 0.7 * all_sums["gradient"]
+
+
+def test_a_tolerance_of_the_user_gives_the_bits_of_edition_3_and_the_optimum(experiment):
+    tables = experiment(frame := clicks()) | {"method": {"tolerance": 1e-7}}
+    result = goco.train(tables)
+    assert result.x.tobytes() == goco.train(tables | {"edition": 3}).x.tobytes()
+    assert result.fun == pytest.approx(least_objective(frame, result.path["chosen"]), rel=1e-10)
+
+
+def test_standard_errors_are_those_of_the_optimum(experiment):
+    tables = experiment(clicks(20), standard_errors="classical", l2=0.0)
+    result, exact = goco.train(tables), goco.train(tables | {"method": {"tolerance": 1e-7}})
+    assert result.x.tobytes() == exact.x.tobytes()
+    del tables["model"]["standard_errors"]
+    assert goco.train(tables).nit < goco.train(tables | {"method": {"tolerance": 1e-7}}).nit
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("model", [{"kind": "least_squares"}, {"l2": 1e-3}], ids=["regression", "no search"])
+def test_other_models_keep_the_digits_of_their_coefficients(experiment, model):
+    tables = experiment(clicks(), **model)
+    given = tables | {"method": {"tolerance": 4e-4}}  # 0.04 over the root of the rows
+    assert goco.train(tables).x.tobytes() == goco.train(given).x.tobytes()
+
+
+def test_the_penalty_is_the_minimum_of_a_parabola_and_is_reported_so(session, experiment, capsys):
+    path = goco.train(experiment(clicks()), out="run").path
+    place = path["best"][1]
+    values, (low, best, high) = (row[place - 1 : place + 2] for row in (path["values"][0], path["losses"][0][0]))
+    steps = 0.5 * (low - high) / (low - 2.0 * best + high)
+    assert path["chosen"] == pytest.approx(values[1] * (values[2] / values[1]) ** steps, rel=0.06)
+    if session.root:
+        assert main(["report", "run", "--html", "page.html"]) == 0
+        said = f"= {path['chosen']:g} beside {values[1]:g}, the best of {path['fits']}: log loss {best:.5g} on"
+        assert said in capsys.readouterr().out
+        assert replay(read_run(Path("run"))).agrees
+    session.barrier()
+
+
+@pytest.mark.mpi(min_size=2)
+def test_a_frozen_rank_changes_no_bit(session, experiment):
+    whole = goco.train(tables := experiment(clicks()))
+    for first in range(4, whole.nit - 6, 7):
+        result = goco.train(tables | {"inject": {"freezes": [[first % session.size, first, first + 5]]}})
+        assert result.x.tobytes() == whole.x.tobytes() and result.path == whole.path
+
+
+@pytest.mark.mpi(min_size=4)
+def test_slices_take_the_steps_of_whole_vectors(experiment):
+    def unchanged(state, problem, watch):
+        yield from ()
+        return state
+
+    sliced = goco.train(tables := experiment(clicks()))
+    with mock.patch("goco_mpi.linear.solvers.solver.in_slices", unchanged):
+        whole = goco.train(tables)
+    np.testing.assert_allclose(sliced.path["losses"], whole.path["losses"], rtol=1e-9)
+    assert sliced.nit == whole.nit and sliced.fun == pytest.approx(whole.fun, rel=1e-9)
+
+
+def test_a_run_that_is_stopped_in_any_round_resumes(session, experiment):
+    tables = experiment(frame := clicks()) | {"checkpoint": {"every": 2}}
+    whole, least = goco.train(tables, out="whole"), functools.cache(functools.partial(least_objective, frame))
+    for rounds in range(2, whole.nit - 1, 3):
+        assert not goco.train(tables | {"rounds": rounds}, out=f"run{rounds}").success
+        result = goco.train(tables, out=f"run{rounds}", resume=True)
+        assert result.success and result.path["chosen"] == pytest.approx(whole.path["chosen"], rel=0.2)
+        assert result.fun == pytest.approx(least(result.path["chosen"]), rel=3e-4)
+        assert session.rank or replay(read_run(Path(f"run{rounds}"))).agrees
+    session.barrier()
