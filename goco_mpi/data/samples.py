@@ -8,6 +8,7 @@ from typing import Any
 
 import numpy as np
 
+from goco_mpi.compute import vectors
 from goco_mpi.data.read_rows import read_matrices, read_values
 from goco_mpi.data.row_numbers import Rows
 from goco_mpi.data.source import Source, Values
@@ -60,7 +61,11 @@ class Samples:
         )
         return [
             WeightedRows(
-                x, targets, np.ones(len(targets)) if weights is None else weights, offsets=offsets, fold_keys=keys
+                x,
+                targets,
+                vectors.mapped(np.ones_like, targets) if weights is None else weights,
+                offsets=offsets,
+                fold_keys=keys,
             )
             for x, targets, weights, offsets, keys in found
         ]

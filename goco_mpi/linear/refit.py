@@ -226,7 +226,7 @@ def _begun(problem: Problem, refit: RefitPlan, plan: PathPlan | None, state: Ref
     def weights(piece: int) -> Array:
         rows = problem.read(piece)
         trained = rows.with_parts(held_out.trained(problem, piece))
-        return np.concatenate([class_weights(own, n_classes) for own in (trained, rows)])
+        return np.concatenate([class_weights(problem, own, n_classes) for own in (trained, rows)])
 
     counts: Verdict = "yes" if refit.weights_are_counts else "no"
     if refit.weights_are_counts is None:

@@ -113,6 +113,7 @@ class GradientPass:
             add = partial(loss_kernels.add, kernels.KINDS[objective.name], self._params, rows)
             # A sparse row takes longer with each output. Smaller blocks keep the time between two blocks the same.
             block_bytes = kernels.BLOCK_FACTOR * block_bytes // (1 if matrix.is_dense else objective.n_outputs)
+            block_bytes *= FEW_WEIGHTS if self._has_few_weights() else 1
         else:
             block_bytes = min(block_bytes, CACHED_BYTES) if matrix.is_dense else block_bytes
             block_bytes = matrix.bytes_for_outputs(block_bytes, objective.n_outputs)

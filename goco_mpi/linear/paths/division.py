@@ -86,7 +86,7 @@ def divide(problem: Problem, plan: PathPlan) -> Sums[tuple[Division, Array]]:
     n_classes = max(problem.objective.n_outputs, 2) if has_classes else 1
 
     def by_class(rows: WeightedRows) -> Array:
-        return class_weights(rows, n_classes) if has_classes else np.array([rows.weights.sum()])
+        return class_weights(problem, rows, n_classes) if has_classes else np.array([rows.weights.sum()])
 
     def sizes(piece: int) -> Array:
         return class_sizes(problem.read(piece), piece, problem.n_pieces, n_classes)
@@ -128,12 +128,21 @@ def class_sizes(rows: WeightedRows, piece: int, n_pieces: int, n_classes: int) -
     return table.ravel()
 
 
-def class_weights(rows: WeightedRows, n_classes: int) -> Array:
-    """Return the weight of each class, added up from the first row to the last. With one class, all rows have it."""
-    found, firsts = np.zeros(n_classes), np.arange(n_classes)
+def class_weights(problem: Problem, rows: WeightedRows, n_classes: int) -> Array:
+    """Return the weight of each class. With one class, all rows have it.
+
+    Unless the problem is lean, they are added from the first row to the last, as replays need these bits.
+    """
+
+    def added(targets: Array, weights: Array, before: Array) -> Array:
+        classes = targets.clip(0, n_classes - 1).astype(np.intp)
+        return np.bincount(np.append(np.arange(n_classes), classes), np.append(before, weights))
+
+    found = np.zeros(n_classes)
+    if problem.is_lean:
+        return np.asarray(vectors.total(partial(added, before=found), rows.targets, rows.weights))
     for part in vectors.parts(rows.n_rows):  # whole vectors would take 16 bytes for each row
-        classes = rows.targets[part].clip(0, n_classes - 1).astype(np.intp)
-        found = np.bincount(np.append(firsts, classes), np.append(found, rows.weights[part]))
+        found = added(rows.targets[part], rows.weights[part], found)
     return found
 
 
