@@ -89,8 +89,10 @@ def main() -> int:
     parser.add_argument(
         "--peers-dir", type=_absolute, metavar="DIR", help="environment of the peers (default: in ~/.cache)"
     )
-    job = parser.add_argument_group("file_to_model and slow_nodes")
-    job.add_argument("--rows", type=int, metavar="N", help="of the generated data (default 1600000 and 800000)")
+    job = parser.add_argument_group("file_to_model, slow_nodes and weak_scaling")
+    job.add_argument(
+        "--rows", type=int, metavar="N", help="of the generated data (default 1600000; 800000; 200000 per rank)"
+    )
     job.add_argument("--cores", type=int, metavar="N", help="file_to_model: cores for each tool (default: all)")
     job.add_argument("--table", type=_absolute, metavar="FILE", help="a .csv, .tsv or .parquet file to take instead")
     job.add_argument("--target", default=Setup.target, metavar="NAME", help="its column of two classes (default label)")

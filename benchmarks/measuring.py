@@ -43,7 +43,7 @@ class Setup:
     all_peers : bool
         Whether `workloads` tries all other tools, and not only the fastest one.
     n_rows : int
-        Rows of the generated data of `file_to_model` and `slow_nodes`.
+        Rows of the generated data of `file_to_model` and `slow_nodes`; of each rank in `weak_scaling`.
     n_cores : int or None
         Cores for each tool of `file_to_model`; None for all.
     table, target : Path or None, str

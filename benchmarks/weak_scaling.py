@@ -1,7 +1,8 @@
 """The processor time of ``goco run`` on one rank over that of the busiest of many, with as many clicks for each.
 
 Each job has the experiment that ``goco init`` writes for it, so that the model grows with the rows. Waiting and the
-network are not counted; see `benchmarks.pauses`. It needs Linux.
+network are not counted; see `benchmarks.pauses`. Ranks that share a machine slow each other through its caches and
+its memory. As many separate jobs of one rank show how much. It needs Linux.
 """
 
 from __future__ import annotations
@@ -26,18 +27,28 @@ AIM = 0.7
 
 
 def measure(setup: Setup) -> Iterator[Row]:
-    """Yield the time and the memory of the busiest rank of both jobs, and the efficiency."""
+    """Yield the time and the memory of the busiest rank of each job, and the efficiency."""
+    from concurrent.futures import ThreadPoolExecutor
+
     from benchmarks.measuring import figure
     from benchmarks.slow_jobs.launch import write_input
 
-    setups = [replace(setup, n_ranks=n, n_rows=n * setup.n_rows, limit_s=3600.0) for n in (1, setup.n_ranks)]
-    experiments = [write_input(own, "run") for own in setups]
-    turns = [list(map(busiest, setups, experiments)) for _ in range(setup.repeats)]
-    for own, jobs in zip(setups, zip(*turns, strict=True), strict=True):
+    n_ranks = setup.n_ranks
+    one, many = (replace(setup, n_ranks=n, n_rows=n * setup.n_rows, limit_s=3600.0) for n in (1, n_ranks))
+    small, large = write_input(one, "run"), write_input(many, "run")
+
+    def crowded() -> tuple[float, float]:
+        with ThreadPoolExecutor(n_ranks) as pool:
+            return max(pool.map(busiest, [one] * n_ranks, [small] * n_ranks))
+
+    turns = [(busiest(one, small), crowded(), busiest(many, large)) for _ in range(setup.repeats)]
+    names = "one rank", f"{n_ranks} jobs of one rank at once", f"{n_ranks} ranks"
+    for name, jobs in zip(names, zip(*turns, strict=True), strict=True):
         seconds, mib = zip(*jobs, strict=True)
-        yield figure(f"busiest of {own.n_ranks}: processor time", seconds, "s")
-        yield figure(f"largest of {own.n_ranks}: memory", mib, "MiB")
-    yield figure("efficiency", [one[0] / many[0] for one, many in turns], at_least=AIM)
+        yield figure(f"{name}: processor time", seconds, "s")
+        yield figure(f"{name}: memory", mib, "MiB")
+    yield figure("efficiency", [turn[0][0] / turn[2][0] for turn in turns], at_least=AIM)
+    yield figure("efficiency beside the jobs at once", [turn[1][0] / turn[2][0] for turn in turns])
 
 
 def busiest(setup: Setup, experiment: Path) -> tuple[float, float]:
