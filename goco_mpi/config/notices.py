@@ -7,10 +7,11 @@ from collections.abc import Mapping
 import numpy as np
 
 from goco_mpi.config.keys import value_of
-from goco_mpi.config.penalty_search import AUTO, LIMITS
+from goco_mpi.config.penalty_search import LIMITS
 from goco_mpi.config.schema import RecordConfig, RunConfig
 from goco_mpi.config.store_manifest import is_store
 from goco_mpi.core.stragglers import Injection
+from goco_mpi.core.table import AUTO
 from goco_mpi.errors import ranks_text
 
 

@@ -76,7 +76,7 @@ _word_set = functools.lru_cache(maxsize=64)(texts)
 class Words(NamedTuple):
     """A column as positions in a list of words. The list may repeat a word. A missing value is the empty word."""
 
-    codes: NDArray[np.integer[Any]]
+    codes: NDArray[np.int32 | np.uint32 | np.uint16 | np.uint8]
     words: Any
 
     def counts(self) -> NDArray[np.intp]:

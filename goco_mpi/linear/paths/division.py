@@ -136,7 +136,7 @@ def class_weights(problem: Problem, rows: WeightedRows, n_classes: int) -> Array
 
     def added(targets: Array, weights: Array, before: Array) -> Array:
         classes = targets.clip(0, n_classes - 1).astype(np.intp)
-        return np.bincount(np.append(np.arange(n_classes), classes), np.append(before, weights))
+        return np.asarray(np.bincount(np.append(np.arange(n_classes), classes), np.append(before, weights)), float)
 
     found = np.zeros(n_classes)
     if problem.is_lean:
