@@ -271,8 +271,6 @@ def change_keys(raw: dict[str, Any], settings: Mapping[str, Any], where: str = "
             return "model.kind" in settings
         if name == "method.momentum" and _kind(raw) == "allreduce" and not _passes_momentum_on(raw, before):
             return True
-        if name == "data.hashed":
-            return "data.max_categories" in settings
         if name == "method.tolerance" and given[name] == AUTO:
             return "method.kind" in settings and _kind(raw) != EXACT
         if name not in known:
@@ -498,6 +496,6 @@ def flat(tables: dict[str, Any], prefix: str = "") -> dict[str, Any]:
     """
     found: dict[str, Any] = {}
     for key, value in tables.items():
-        is_table = isinstance(value, dict) and key not in ("missing", "bins")  # the keys within these are columns
+        is_table = isinstance(value, dict) and key not in ("missing", "bins", "n_categories")  # their keys are columns
         found |= flat(value, f"{prefix}{key}.") if is_table else {f"{prefix}{key}": value}
     return found

@@ -69,9 +69,12 @@ class PenaltyPath:
         (ratio, place), n_folds = record["best"], len(record["losses"])
         mixture = f" with l1_ratio = {record['l1_ratios'][ratio]:g}" * (len(record["l1_ratios"]) > 1)
         best = record["values"][ratio][place]
-        among = " among" if record["chosen"] == best else f" beside {best:.4g}, the best of"
+        n_values = record["fits"] // n_folds
+        among = f"among {n_values}:"
+        if record["chosen"] != best:
+            among = f"between {n_values} values. The best of them, {best:.4g}, had"
         return (
-            f"chose {name} = {record['chosen']:.4g}{mixture}{among} {record['fits'] // n_folds}: {self.measure} "
+            f"chose {name} = {record['chosen']:.4g}{mixture} {among} {self.measure} "
             f"{self.curve()[0][ratio, place]:.5g} on {f'{n_folds} folds' if n_folds > 1 else 'the held-out rows'}"
         )
 

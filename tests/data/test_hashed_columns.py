@@ -1,4 +1,4 @@
-"""``data.hashed``: columns that are hashed while they are read, and how ``goco init`` chooses them."""
+"""``data.n_categories``: columns that are hashed while they are read, and how ``goco init`` chooses them."""
 
 import tomllib
 from pathlib import Path
@@ -26,7 +26,9 @@ COLUMNS = {
     "gaps": [f"w{number}" if number % 5 else None for number in NUMBERS],
     "zeros": [f"{number:05}" for number in NUMBERS],
     "late zeros": [f"{number + 10_000 * (row < 2500):05}" for row, number in enumerate(NUMBERS)],
+    "late marks": ["NA" if row > 2900 else f"w{number}" for row, number in enumerate(NUMBERS)],
 }
+MANY = {"item": 257}
 
 
 @pytest.fixture(autouse=True)
@@ -37,7 +39,7 @@ def folder(tmp_path, monkeypatch):
 
 def write(values, name="t.csv", **others):
     table = pd.DataFrame({"item": values, "shop": np.array([*"abc"])[NUMBERS % 3], **others, "y": NUMBERS % 7 < 3})
-    (table.to_csv if name.endswith(".csv") else table.to_parquet)(name, index=False)
+    table.to_csv(name, index=False) if name.endswith(".csv") else table.to_parquet(name, row_group_size=500)
     return name
 
 
@@ -49,9 +51,10 @@ def features(name, **keys):
 @pytest.mark.variants("all")
 @pytest.mark.parametrize("name", ["t.csv", "t.parquet"])
 @pytest.mark.parametrize("kind", COLUMNS)
-def test_the_features_are_those_of_a_column_that_has_too_many_values(name, kind):
-    keys = {"pairs": (("item", "shop"),), "categories": ("item",)}
-    early, late = (features(write(COLUMNS[kind], name), **keys, hashed=hashed) for hashed in (("item",), ()))
+@pytest.mark.parametrize("missing", [(), {"item": ("?",)}], ids=str)
+def test_the_features_are_those_of_a_column_that_has_too_many_values(name, kind, missing):
+    keys = {"pairs": (("item", "shop"),), "categories": ("item",), "missing": missing}
+    early, late = (features(write(COLUMNS[kind], name), **keys, n_categories=sizes) for sizes in (MANY, None))
     np.testing.assert_array_equal(early[0], late[0])
     assert early[1].columns == late[1].columns
 
@@ -63,7 +66,7 @@ def test_a_named_column_has_the_hashes_of_scikit_learn_and_no_dictionary(monkeyp
 
     kept, words = set(), [f"w{number % 9}" for number in NUMBERS]
     monkeypatch.setattr(Vocabulary, "add", add)
-    rows, _ = features(write(words), hashed=("item", "absent", "y"))
+    rows, _ = features(write(words), n_categories=MANY | {"absent": 999, "y": 999, "shop": 256})
     assert rows[:, :256].argmax(axis=1).tolist() == [abs(murmurhash3_32(word)) % 256 for word in words]
     assert "a" in kept and "w0" not in kept
 
@@ -72,7 +75,7 @@ def test_a_named_column_has_the_hashes_of_scikit_learn_and_no_dictionary(monkeyp
 @pytest.mark.parametrize("keys", [{"max_categories": "auto"}, {"numbers": ("item",)}, {"ignore": ("item",)}], ids=str)
 def test_other_keys_come_first(keys):
     name = write(NUMBERS)
-    np.testing.assert_array_equal(features(name, hashed=("item",), **keys)[0], features(name, **keys)[0])
+    np.testing.assert_array_equal(features(name, n_categories=MANY, **keys)[0], features(name, **keys)[0])
 
 
 @pytest.mark.variants("all")
@@ -86,15 +89,35 @@ def test_init_names_the_columns_and_a_script_can_overrule_it(monkeypatch, capsys
     assert main(["init", write(COLUMNS["words"], amount=amounts), "--target=y"]) == 0
     Path("e.toml").write_text(text := capsys.readouterr().out)
     data = tomllib.loads(text)["data"]
-    assert (data["max_categories"], data["hashed"], data.get("dtype")) == (1024, ["item"], dtype)
+    assert (data["max_categories"], data.get("dtype")) == (1024, dtype)
+    assert data["n_categories"] == {"item": len(set(NUMBERS))}
+    Path("edited.toml").write_text(text.replace("max_categories = 1024", "max_categories = 5000"))
     assert read_config("e.toml").method.tolerance == "auto"
     assert main(["run", "e.toml", "--out=early"]) == 0
-    assert main(["run", "e.toml", "--out=late", "--set=data.hashed=[]"]) == 0
-    assert main(["run", "e.toml", "--out=never", "--set=data.max_categories=5000", "--set=model.l2=0.01"]) == 0
+    assert main(["run", "e.toml", "--out=late", "--set=data.n_categories={}"]) == 0
+    assert main(["run", "edited.toml", "--out=never", "--set=model.l2=0.01"]) == 0
     early, late, never = map(goco_mpi.load_model, ["early", "late", "never"])
     np.testing.assert_array_equal(*(one.predict_proba(pd.read_csv("t.csv")) for one in (early, late)))
     assert (early.coef_.size, never.coef_.size) == (1024 + 4, len(set(NUMBERS)) + 4)
     assert main(["run", "e.toml", "--out=gossip", "--set=method.kind=goco", "--set=rounds=2"]) == 0
+
+
+def test_the_estimates_do_not_keep_a_file_from_another_source():
+    assert main(["shard", write(COLUMNS["words"]), "store", "--shards=2", "--target=y"]) == 0
+    Path("e.toml").write_text("[data]\nsource = 'store'\nn_categories = {item = 1000000}")
+    assert main(["run", "e.toml", "--out=run"]) == 0
+    assert goco_mpi.load_model("run").coef_.size == len(set(NUMBERS)) + 3
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("name", ["t.csv", "t.parquet"])
+def test_a_notice_names_the_numbers_that_float32_makes_alike(capsys, name):
+    lost = {"stamp": 1_700_000_000 + NUMBERS, "weight": np.where(NUMBERS % 9, 1000.0 + NUMBERS * 1e-7, np.nan)}
+    kept = {"large": NUMBERS * 10**6 + 1, "constant": 0.1, "exact": 1_000_000 + NUMBERS % 3, "none": np.nan}
+    features(write(NUMBERS, name, **lost, **kept))
+    assert "float32" not in capsys.readouterr().err
+    features(name, dtype="float32")
+    assert "the numbers of 'stamp', 'weight' hardly differ in the 7 digits" in capsys.readouterr().err
 
 
 def test_chance_does_not_decide_whether_many_columns_are_hashed():

@@ -112,7 +112,8 @@ def test_the_penalty_is_the_minimum_of_a_parabola_and_is_reported_so(session, ex
     assert path["chosen"] == pytest.approx(values[1] * (values[2] / values[1]) ** steps, rel=0.06)
     if session.root:
         assert main(["report", "run", "--html", "page.html"]) == 0
-        said = f"= {path['chosen']:g} beside {values[1]:g}, the best of {path['fits']}: log loss {best:.5g} on"
+        said = f"= {path['chosen']:g} between {path['fits']} values. The best of them, {values[1]:g}, had "
+        said += f"log loss {best:.5g} on"
         assert said in capsys.readouterr().out
         assert replay(read_run(Path("run"))).agrees
     session.barrier()

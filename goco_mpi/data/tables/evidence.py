@@ -238,6 +238,8 @@ class Findings:
         Columns with cells that may change their reading, although they fit it.
     grouped : set of str
         Columns of numbers with a point or a comma between thousands.
+    rounded : set of str
+        Columns whose numbers need more digits than float32 has.
     singles : set of str
         Columns with bins that have the type float32.
     filled : set of (str, int)
@@ -249,6 +251,7 @@ class Findings:
     serials: dict[str, Evidence] = field(default_factory=dict)
     doubts: set[str] = field(default_factory=set)
     grouped: set[str] = field(default_factory=set)
+    rounded: set[str] = field(default_factory=set)
     singles: set[str] = field(default_factory=set)
     filled: set[tuple[str, int]] = field(default_factory=set)
 
@@ -258,6 +261,7 @@ class Findings:
             self.n_rows += other.n_rows
             self.doubts |= other.doubts
             self.grouped |= other.grouped
+            self.rounded |= other.rounded
             self.singles |= other.singles
             self.filled |= other.filled
             for own, more in ((self.evidence, other.evidence), (self.serials, other.serials)):

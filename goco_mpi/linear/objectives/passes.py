@@ -34,7 +34,7 @@ BLOCKS_PER_STEP = 8
 """Blocks of each thread between two looks for messages, if there are several threads to wake."""
 MAX_OUTPUTS = 1 << 21
 """Rows times classes that are stored at a time, unless the rows or their parameters take about as much memory."""
-FEW_WEIGHTS = 12
+EXPANDED_COST = 12
 """Time of an expanded row, relative to one in tiles."""
 MIN_GROUP = 10
 """Classes that are always taken together."""
@@ -103,7 +103,7 @@ class GradientPass:
         """Return whether so few rows of a fold count that it pays to expand them."""
         weights = self._rows.weights
         is_compiled = loss_kernels.supports(self._objective.name, self._rows)
-        return is_compiled and isinstance(weights, MaskedWeights) and FEW_WEIGHTS * weights.n_marked < len(weights)
+        return is_compiled and isinstance(weights, MaskedWeights) and EXPANDED_COST * weights.n_marked < len(weights)
 
     def _of_blocks(self, in_steps: bool) -> Iterator[Wave]:
         objective, rows, out, matrix = self._objective, self._rows, self._out, self._rows.matrix
@@ -113,7 +113,7 @@ class GradientPass:
             add = partial(loss_kernels.add, kernels.KINDS[objective.name], self._params, rows)
             # A sparse row takes longer with each output. Smaller blocks keep the time between two blocks the same.
             block_bytes = kernels.BLOCK_FACTOR * block_bytes // (1 if matrix.is_dense else objective.n_outputs)
-            block_bytes *= FEW_WEIGHTS if self._has_few_weights() else 1
+            block_bytes *= EXPANDED_COST if self._has_few_weights() else 1
         else:
             block_bytes = min(block_bytes, CACHED_BYTES) if matrix.is_dense else block_bytes
             block_bytes = matrix.bytes_for_outputs(block_bytes, objective.n_outputs)

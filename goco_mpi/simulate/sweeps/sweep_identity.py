@@ -31,7 +31,7 @@ ADDED_KEYS = (
             "data.bins",
             "data.pairs",
             "data.loose_forms",
-            "data.hashed",
+            "data.n_categories",
             "model.standard_errors",
             "placement.nodes",
         ),
