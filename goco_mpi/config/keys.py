@@ -9,7 +9,7 @@ from typing import Any, Literal, get_args, get_origin, get_type_hints
 import msgspec
 
 from goco_mpi.config.schema import MethodOptions, RunConfig
-from goco_mpi.core.table import FINITE, Table
+from goco_mpi.core.table import AUTO, FINITE, Auto, Table
 
 
 @dataclass(frozen=True)
@@ -105,4 +105,4 @@ def allowed(hint: Any) -> str:
             for word, limit in limits
             if limit is not None
         ]
-    return " and ".join(dict.fromkeys(bounds))
+    return " and ".join(dict.fromkeys(bounds)) + f", or {AUTO!r}" * (Auto in get_args(hint))

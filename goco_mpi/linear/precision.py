@@ -1,14 +1,25 @@
-"""The tolerance at which the solver's error is far below the statistical error of a model."""
+"""The tolerance at which the solver's error is far below the statistical error of a model.
+
+A model that `only_predicts` is fitted in the *lean* way, which saves most passes over its rows:
+
+- The columns are not counted, as a table knows its categories.
+- The preconditioner has the smallest head, and the fits of the search share it and their slices.
+- Each of these fits begins at a guess, is very rough, and gets no last check. The penalty may lie between theirs.
+- All fits judge the coefficients of numbers by `goco_mpi.linear.bulk`, so that no outlier ends them early.
+"""
 
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 
 from goco_mpi.linear.problem import MAX_WHOLE
 
 FINEST = 1e-7
 MANY_ROWS = 100_000
-"""Rows from which fewer digits save much time."""
+"""Rows from which data count as large: fewer digits then save much time, and so many give a precise score."""
+MAX_NUMBERS = 256
+"""Features of a lean problem that are no categories. They must all fit into the head of its preconditioner."""
 OF_PREDICTIONS = 1e-2
 """The tolerance of a model that `only_predicts`. Its remaining error is about 1e-4 of its loss."""
 
@@ -26,9 +37,11 @@ def of_coefficients(n_rows: float) -> float:
     return max(float(f"{0.04 / math.sqrt(n_rows):.0e}"), FINEST) if n_rows >= MANY_ROWS else FINEST
 
 
-def only_predicts(n_rows: float, n_features: float, classifies: bool, searches: bool) -> bool:
-    """Return whether a model is a large classifier whose coefficients are too many to read.
+def only_predicts(n_rows: float, starts: Sequence[int], classifies: bool, searches: bool) -> bool:
+    """Return whether a model is a classifier of a large table, whose categories are too many to read.
 
-    The noise in the choice of its penalty moves them by more than a rough fit does.
+    ``starts`` has the first feature of each categorical column and the end of the last; it is empty for other data.
+    The noise in the choice of the penalty moves the coefficients by more than a rough fit does.
     """
-    return searches and classifies and n_rows >= MANY_ROWS and n_features > MAX_WHOLE
+    has_many_categories = len(starts) > 1 and starts[0] <= MAX_NUMBERS and starts[-1] > MAX_WHOLE
+    return searches and classifies and n_rows >= MANY_ROWS and has_many_categories

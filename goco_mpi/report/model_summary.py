@@ -11,7 +11,7 @@ import numpy as np
 
 from goco_mpi.linear.objectives import is_regression
 from goco_mpi.record.data_identity import identity_in
-from goco_mpi.record.problems import refit_text
+from goco_mpi.record.problems import lean_text, refit_text
 from goco_mpi.record.run_directory import PREPARATION, RunRecord, log_loss_text
 from goco_mpi.report.console import printable
 
@@ -78,8 +78,9 @@ def entries(record: RunRecord) -> list[tuple[str, str]]:
 
 
 def notes(run: Mapping[str, Any]) -> list[str]:
-    """Return the sentences that belong beside the score: which fit has it, and the warning of the run."""
-    return [text for text in (refit_text(run["result"]), run["result"].get("warning")) if text]
+    """Return the sentences that belong beside the score: which fit has it, how exact that is, and the warning."""
+    result = run["result"]
+    return [text for text in (refit_text(result), lean_text(result), result.get("warning")) if text]
 
 
 def _searched_strength(result: Mapping[str, Any]) -> float | None:

@@ -8,6 +8,8 @@ from unittest import mock
 import numpy as np
 import pandas as pd
 import pytest
+import scipy.sparse as sp
+from sklearn.datasets import dump_svmlight_file
 from sklearn.linear_model import LogisticRegression
 from sklearn.metrics import log_loss
 from sklearn.preprocessing import OneHotEncoder
@@ -50,9 +52,14 @@ def experiment(session, tmp_path, monkeypatch):
     return written
 
 
+def features_of(frame):
+    words = OneHotEncoder().fit_transform(frame[["site", "user", "item"]])
+    return sp.hstack([sp.csr_matrix(frame.filter(["amount"]).to_numpy(float)), words], "csr")
+
+
 def least_objective(frame, l2):
     """Return the objective of scikit-learn's model of all rows."""
-    x, y = OneHotEncoder().fit_transform(frame.drop(columns="label")), frame.label
+    x, y = features_of(frame), frame.label
     model = LogisticRegression(C=1.0 / (l2 * len(y)), solver="newton-cg", tol=1e-10).fit(x, y)
     return log_loss(y, model.predict_proba(x)) + 0.5 * l2 * (model.coef_**2).sum()
 
@@ -81,6 +88,49 @@ def test_a_large_classifier_ends_near_the_optimum_in_fewer_sums(experiment, kind
     assert sums["hessian"] == 1 and "counts" not in sums and sums["gradient"] < 0.7 * all_sums["gradient"]
 
 
+def with_outliers(kind):
+    """Return clicks with a number that matters, and whose curvature is at first all in a few rows."""
+    rng, frame = np.random.default_rng(1), clicks()
+    usual = rng.standard_normal(N_ROWS) + frame.label
+    is_code = (rng.random(N_ROWS) < 0.02) & (frame.label == 1)
+    amounts = {
+        "tail": np.exp(4.0 * rng.standard_normal(N_ROWS) * frame.label.where(usual > 1.0, 0)) + 0.3 * usual,
+        "code": usual.mask(is_code, 99_999.0),
+        "offset": (usual + 100.0).mask(is_code, 99_999.0),
+        "zeros": usual.mask(is_code, 99_999.0) * (rng.random(N_ROWS) < 0.3),
+    }
+    return frame.assign(amount=amounts[kind])
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("kind", ["tail", "code", "offset", "zeros"])
+def test_outliers_do_not_end_a_fit_early(experiment, kind):
+    result = goco.train(experiment(frame := with_outliers(kind), scaled_penalty=False))
+    assert result.success and result.path["is_lean"]
+    assert result.fun == pytest.approx(least_objective(frame, result.path["chosen"]), rel=1e-3)
+
+
+def test_the_scores_of_slow_fits_are_those_of_exact_ones(experiment):
+    rng, frame = np.random.default_rng(1), clicks()
+    frame["label"] = (frame.label + 0.2 * rng.standard_normal(N_ROWS) > 0.5).astype(int)
+    frame["amount"] = (frame.label + 0.3 * rng.standard_normal(N_ROWS)).mask(np.arange(N_ROWS) % 3000 == 1, 0.0)
+    tables = experiment(frame)
+    rough, exact = (goco.train(tables | {"method": {"tolerance": one}}).path for one in ("auto", 1e-7))
+    assert min(rough["losses"][0][0]) == pytest.approx(min(exact["losses"][0][0]), rel=3e-3)
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("form", ["sparse file", "many numbers"])
+def test_only_a_table_of_categories_is_lean(session, experiment, monkeypatch, form):
+    tables = experiment(frame := with_outliers("code"))
+    if form == "sparse file":
+        session.from_root(lambda: dump_svmlight_file(features_of(frame), frame.label, "clicks.svm"))
+        tables["data"] = {"source": "clicks.svm", "test_fraction": 0.2}
+    else:
+        monkeypatch.setattr("goco_mpi.linear.precision.MAX_NUMBERS", 0)
+    assert "is_lean" not in goco.train(tables).path
+
+
 def test_a_tolerance_of_the_user_gives_the_bits_of_edition_3_and_the_optimum(experiment):
     tables = experiment(frame := clicks()) | {"method": {"tolerance": 1e-7}}
     result = goco.train(tables)
@@ -88,7 +138,7 @@ def test_a_tolerance_of_the_user_gives_the_bits_of_edition_3_and_the_optimum(exp
     assert result.fun == pytest.approx(least_objective(frame, result.path["chosen"]), rel=1e-10)
 
 
-def test_standard_errors_are_those_of_the_optimum(experiment):
+def test_a_run_with_standard_errors_reaches_the_optimum(experiment):
     tables = experiment(clicks(20), standard_errors="classical", l2=0.0)
     result, exact = goco.train(tables), goco.train(tables | {"method": {"tolerance": 1e-7}})
     assert result.x.tobytes() == exact.x.tobytes()
@@ -114,8 +164,8 @@ def test_the_penalty_is_the_minimum_of_a_parabola_and_is_reported_so(session, ex
         assert main(["report", "run", "--html", "page.html"]) == 0
         said = f"= {path['chosen']:g} between {path['fits']} values. The best of them, {values[1]:g}, had "
         said += f"log loss {best:.5g} on"
-        assert said in capsys.readouterr().out
-        assert replay(read_run(Path("run"))).agrees
+        assert said in (printed := capsys.readouterr().out) and "For precise coefficients, set method.tol" in printed
+        assert (replayed := replay(read_run(Path("run")))).agrees and replayed.tolerance < 1e-9
     session.barrier()
 
 

@@ -46,7 +46,9 @@ class MaskedWeights(np.lib.mixins.NDArrayOperatorsMixin):
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):
             raise AttributeError(name)
-        return getattr(np.asarray(self), name)
+        whole = np.asarray(self)
+        whole.flags.writeable = False  # a change of this copy would be lost
+        return getattr(whole, name)
 
     def __array_ufunc__(self, ufunc: np.ufunc, method: str, *inputs: Any, **options: Any) -> Any:
         arrays = (np.asarray(one) if isinstance(one, MaskedWeights) else one for one in inputs)

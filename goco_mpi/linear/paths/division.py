@@ -129,7 +129,7 @@ def class_sizes(rows: WeightedRows, piece: int, n_pieces: int, n_classes: int) -
 
 
 def class_weights(problem: Problem, rows: WeightedRows, n_classes: int) -> Array:
-    """Return the weight of each class. With one class, all rows have it.
+    """Return the summed weights of each class, or of all rows if ``n_classes`` is 1.
 
     Unless the problem is lean, they are added from the first row to the last, as replays need these bits.
     """

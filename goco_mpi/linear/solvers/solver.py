@@ -20,7 +20,7 @@ def minimize(
 ) -> Sums[Solution]:
     """Iterate from a `Start` or a later state until the solver ends, or would take a sum beyond ``max_passes``.
 
-    With a negative limit, the result is the point of the state.
+    With a negative limit it takes no sum, and returns the parameters at which the state stands.
 
     Raises
     ------
