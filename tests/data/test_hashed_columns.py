@@ -35,6 +35,7 @@ MANY = {"item": 257}
 def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(text_files, "BLOCK_BYTES", 8000)
+    monkeypatch.setattr("goco_mpi.data.tables.csv_files.FIRST_BYTES", 8000)
 
 
 def write(values, name="t.csv", **others):

@@ -17,6 +17,7 @@ from sklearn.preprocessing import OneHotEncoder
 import goco_mpi as goco
 from goco_mpi.cli.main import main
 from goco_mpi.data import readers
+from goco_mpi.linear.paths import short_search
 from goco_mpi.mpi.start import MPI
 from goco_mpi.pieces.sums import Computation, Sum
 from goco_mpi.record.run_directory import read_run
@@ -25,6 +26,7 @@ from goco_mpi.simulate.replay_run import replay
 pytestmark = [pytest.mark.medium, pytest.mark.mpi(min_size=1)]
 
 N_ROWS = 12_000
+EXACT = {"method": {"tolerance": 1e-7}}
 
 
 def clicks(n_values=2000, n_classes=2):
@@ -88,41 +90,40 @@ def test_a_large_classifier_ends_near_the_optimum_in_fewer_sums(experiment, kind
     assert sums["hessian"] == 1 and "counts" not in sums and sums["gradient"] < 0.7 * all_sums["gradient"]
 
 
-def with_outliers(kind):
-    """Return clicks with a number that matters, and whose curvature is at first all in a few rows."""
+def with_outliers(size, share=0.001, offset=0.0, filled=1.0):
+    """Return clicks with a number that matters. Some rows with a click have a far larger one."""
     rng, frame = np.random.default_rng(1), clicks()
     usual = rng.standard_normal(N_ROWS) + frame.label
-    is_code = (rng.random(N_ROWS) < 0.02) & (frame.label == 1)
-    amounts = {
-        "tail": np.exp(4.0 * rng.standard_normal(N_ROWS) * frame.label.where(usual > 1.0, 0)) + 0.3 * usual,
-        "code": usual.mask(is_code, 99_999.0),
-        "offset": (usual + 100.0).mask(is_code, 99_999.0),
-        "zeros": usual.mask(is_code, 99_999.0) * (rng.random(N_ROWS) < 0.3),
-    }
-    return frame.assign(amount=amounts[kind])
+    amounts = usual.mask((rng.random(N_ROWS) < share) & (frame.label == 1), size)
+    return frame.assign(amount=offset + amounts * (rng.random(N_ROWS) < filled))
 
 
 @pytest.mark.variants("all")
-@pytest.mark.parametrize("kind", ["tail", "code", "offset", "zeros"])
+@pytest.mark.parametrize("kind", [{}, {"share": 0.005}, {"offset": 100.0}, {"share": 0.003, "filled": 0.3}], ids=str)
 def test_outliers_do_not_end_a_fit_early(experiment, kind):
-    result = goco.train(experiment(frame := with_outliers(kind), scaled_penalty=False))
+    result = goco.train(experiment(frame := with_outliers(99_999.0, **kind), scaled_penalty=False))
     assert result.success and result.path["is_lean"]
     assert result.fun == pytest.approx(least_objective(frame, result.path["chosen"]), rel=1e-3)
+    tame = goco.train(experiment(with_outliers(12.0, **kind), scaled_penalty=False) | EXACT)  # they have no loss either
+    assert min(result.path["losses"][0][0]) == pytest.approx(min(tame.path["losses"][0][0]), rel=3e-3)
 
 
-def test_the_scores_of_slow_fits_are_those_of_exact_ones(experiment):
-    rng, frame = np.random.default_rng(1), clicks()
-    frame["label"] = (frame.label + 0.2 * rng.standard_normal(N_ROWS) > 0.5).astype(int)
-    frame["amount"] = (frame.label + 0.3 * rng.standard_normal(N_ROWS)).mask(np.arange(N_ROWS) % 3000 == 1, 0.0)
-    tables = experiment(frame)
-    rough, exact = (goco.train(tables | {"method": {"tolerance": one}}).path for one in ("auto", 1e-7))
-    assert min(rough["losses"][0][0]) == pytest.approx(min(exact["losses"][0][0]), rel=3e-3)
+def test_slow_fits_and_the_one_with_the_test_score_go_on_for_longer(experiment):
+    rng = np.random.default_rng(1)
+    sites = pd.Series(rng.integers(2400, size=N_ROWS))
+    scores = 2.0 * rng.normal(size=240)[sites // 10] + 0.3 * rng.normal(size=2400)[sites] + rng.logistic(size=N_ROWS)
+    nested = pd.DataFrame({"site": sites, "user": sites // 2, "item": sites // 10}).map("v{}".format)
+    tables = experiment(nested.assign(label=(scores > 0.0).astype(int)))
+    with mock.patch.object(short_search, "minimize", wraps=short_search.minimize) as fits:
+        rough = goco.train(tables)
+    np.testing.assert_allclose(rough.path["losses"], goco.train(tables | EXACT).path["losses"], rtol=0.03**2)
+    assert [call.args[2] for call in fits.call_args_list] == [0.03] * rough.path["fits"] + [0.01]
 
 
 @pytest.mark.variants("all")
 @pytest.mark.parametrize("form", ["sparse file", "many numbers"])
 def test_only_a_table_of_categories_is_lean(session, experiment, monkeypatch, form):
-    tables = experiment(frame := with_outliers("code"))
+    tables = experiment(frame := with_outliers(12.0))
     if form == "sparse file":
         session.from_root(lambda: dump_svmlight_file(features_of(frame), frame.label, "clicks.svm"))
         tables["data"] = {"source": "clicks.svm", "test_fraction": 0.2}
@@ -132,7 +133,7 @@ def test_only_a_table_of_categories_is_lean(session, experiment, monkeypatch, fo
 
 
 def test_a_tolerance_of_the_user_gives_the_bits_of_edition_3_and_the_optimum(experiment):
-    tables = experiment(frame := clicks()) | {"method": {"tolerance": 1e-7}}
+    tables = experiment(frame := clicks()) | EXACT
     result = goco.train(tables)
     assert result.x.tobytes() == goco.train(tables | {"edition": 3}).x.tobytes()
     assert result.fun == pytest.approx(least_objective(frame, result.path["chosen"]), rel=1e-10)
@@ -140,10 +141,10 @@ def test_a_tolerance_of_the_user_gives_the_bits_of_edition_3_and_the_optimum(exp
 
 def test_a_run_with_standard_errors_reaches_the_optimum(experiment):
     tables = experiment(clicks(20), standard_errors="classical", l2=0.0)
-    result, exact = goco.train(tables), goco.train(tables | {"method": {"tolerance": 1e-7}})
+    result, exact = goco.train(tables), goco.train(tables | EXACT)
     assert result.x.tobytes() == exact.x.tobytes()
     del tables["model"]["standard_errors"]
-    assert goco.train(tables).nit < goco.train(tables | {"method": {"tolerance": 1e-7}}).nit
+    assert goco.train(tables).nit < goco.train(tables | EXACT).nit
 
 
 @pytest.mark.variants("all")
@@ -171,7 +172,7 @@ def test_the_penalty_is_the_minimum_of_a_parabola_and_is_reported_so(session, ex
 
 @pytest.mark.mpi(min_size=2)
 def test_a_frozen_rank_changes_no_bit(session, experiment):
-    whole = goco.train(tables := experiment(clicks()))
+    whole = goco.train(tables := experiment(with_outliers(50.0)))
     for first in range(4, whole.nit - 6, 7):
         result = goco.train(tables | {"inject": {"freezes": [[first % session.size, first, first + 5]]}})
         assert result.x.tobytes() == whole.x.tobytes() and result.path == whole.path
@@ -183,7 +184,7 @@ def test_slices_take_the_steps_of_whole_vectors(experiment):
         yield from ()
         return state
 
-    sliced = goco.train(tables := experiment(clicks()))
+    sliced = goco.train(tables := experiment(with_outliers(50.0)))
     with mock.patch("goco_mpi.linear.solvers.solver.in_slices", unchanged):
         whole = goco.train(tables)
     np.testing.assert_allclose(sliced.path["losses"], whole.path["losses"], rtol=1e-9)
