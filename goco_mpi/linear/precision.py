@@ -40,8 +40,8 @@ def of_coefficients(n_rows: float) -> float:
 def only_predicts(n_rows: float, starts: Sequence[int], classifies: bool, searches: bool) -> bool:
     """Return whether a model is a classifier of a large table, whose categories are too many to read.
 
-    ``starts`` has the first feature of each categorical column and the end of the last; it is empty for other data.
-    The noise in the choice of the penalty moves the coefficients by more than a rough fit does.
+    ``starts`` has the first feature of each categorical column and the end of the last; it is empty for other data,
+    and for standardized ones. The noise in the choice of the penalty moves the coefficients more than a rough fit does.
     """
     has_many_categories = len(starts) > 1 and starts[0] <= MAX_NUMBERS and starts[-1] > MAX_WHOLE
     return searches and classifies and n_rows >= MANY_ROWS and has_many_categories

@@ -121,12 +121,14 @@ def test_slow_fits_and_the_one_with_the_test_score_go_on_for_longer(experiment):
 
 
 @pytest.mark.variants("all")
-@pytest.mark.parametrize("form", ["sparse file", "many numbers"])
+@pytest.mark.parametrize("form", ["sparse file", "standardized", "many numbers"])
 def test_only_a_table_of_categories_is_lean(session, experiment, monkeypatch, form):
     tables = experiment(frame := with_outliers(12.0))
     if form == "sparse file":
         session.from_root(lambda: dump_svmlight_file(features_of(frame), frame.label, "clicks.svm"))
         tables["data"] = {"source": "clicks.svm", "test_fraction": 0.2}
+    elif form == "standardized":
+        tables["data"]["standardize"] = True
     else:
         monkeypatch.setattr("goco_mpi.linear.precision.MAX_NUMBERS", 0)
     assert "is_lean" not in goco.train(tables).path

@@ -131,7 +131,8 @@ class Lbfgs(Method[Any]):
             return self.tolerance, plan
         if self._errors is not None or not isinstance(problem, Problem):
             return precision.FINEST, plan
-        starts = problem.preparation and problem.preparation.category_starts
+        prepared = problem.preparation
+        starts = None if prepared is None or prepared.scale is not None else prepared.category_starts
         shape = context.n_samples, [] if starts is None else starts.tolist()
         if plan is not None and precision.only_predicts(*shape, not problem.objective.is_regression, plan.is_short):
             return precision.OF_PREDICTIONS, replace(plan, is_lean=True)
