@@ -19,6 +19,7 @@ from goco_mpi.mpi import polling
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.timely_ranks import TimelyRanks
 from goco_mpi.mpi.run import same_data
+from goco_mpi.mpi.run.gossip.preconditioner_set_up import PreconditionerSetUp
 from goco_mpi.protocol.gossip.wait_policy import WaitPolicy
 from goco_mpi.record import memory
 
@@ -323,9 +324,17 @@ def test_a_late_rank_parses_nothing_and_joins_the_gossip(session, table, tmp_pat
         if session.rank == slow and not joined:
             joined.extend(comm.isend(None, rank) for rank in range(session.size) if rank != slow)
         elif session.rank != slow and round_ >= 3 and not joined:
-            joined.append(comm.recv(source=slow))
+            joined.append(comm.irecv(source=slow))
+            while not polling.wait(joined[0], deadline=0.0):
+                for set_up in set_ups:  # the late rank may still lack the preconditioner
+                    set_up._answer()
 
-    comm, joined = session.comm.plain, []
+    def start(set_up, rank, start=PreconditionerSetUp.start):
+        set_ups.append(set_up)
+        start(set_up, rank)
+
+    comm, joined, set_ups = session.comm.plain, [], []
+    monkeypatch.setattr(PreconditionerSetUp, "start", start)
     found = train(experiment, out=out, callback=after_round)
     monkeypatch.undo()
     assert lowest - 1e-9 <= found.fun <= 1.01 * lowest
