@@ -11,13 +11,14 @@ from sklearn.utils import murmurhash3_32
 
 import goco_mpi
 from goco_mpi.cli.main import main
-from goco_mpi.config.reading import read_config
+from goco_mpi.config.reading import parse_config, read_config
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data import first_look
 from goco_mpi.data.files import text_files
 from goco_mpi.data.readers import open_source
 from goco_mpi.data.tables.summary import Vocabulary
 from goco_mpi.data.tables.value_effects import Effect, are_below
+from goco_mpi.simulate.sweeps.sweep_member import to_toml
 
 RNG, N_ROWS = np.random.default_rng(0), 3000
 NUMBERS = RNG.integers(2000, size=N_ROWS)
@@ -115,10 +116,18 @@ def test_the_estimates_do_not_keep_a_file_from_another_source():
 def test_a_notice_names_the_numbers_that_float32_makes_alike(capsys, name):
     lost = {"stamp": 1_700_000_000 + NUMBERS, "weight": np.where(NUMBERS % 9, 1000.0 + NUMBERS * 1e-7, np.nan)}
     kept = {"large": NUMBERS * 10**6 + 1, "constant": 0.1, "exact": 1_000_000 + NUMBERS % 3, "none": np.nan}
+    kept["sorted"] = 1_700_000_000 + 10 * np.arange(N_ROWS)
     features(write(NUMBERS, name, **lost, **kept))
     assert "float32" not in capsys.readouterr().err
     features(name, dtype="float32")
     assert "the numbers of 'stamp', 'weight' hardly differ in the 7 digits" in capsys.readouterr().err
+
+
+def test_a_sweep_keeps_any_names_of_columns():
+    names = ["user.id", "é \"q'😀", "2nd", "a = b", "plain"]
+    data = {"n_categories": dict.fromkeys(names, 9), "bins": dict.fromkeys(names, 4), "missing": {"*": ["?"]}}
+    config = parse_config({"data": {"source": "t.csv", **data}})
+    assert parse_config(tomllib.loads(to_toml(config))).data == config.data
 
 
 def test_chance_does_not_decide_whether_many_columns_are_hashed():

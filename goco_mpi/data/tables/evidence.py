@@ -238,8 +238,8 @@ class Findings:
         Columns with cells that may change their reading, although they fit it.
     grouped : set of str
         Columns of numbers with a point or a comma between thousands.
-    rounded : set of str
-        Columns whose numbers need more digits than float32 has.
+    roundings : dict of str to ndarray
+        For numbers that may need more digits than float32 has: the maxima of their error, of them, and of minus them.
     singles : set of str
         Columns with bins that have the type float32.
     filled : set of (str, int)
@@ -251,7 +251,7 @@ class Findings:
     serials: dict[str, Evidence] = field(default_factory=dict)
     doubts: set[str] = field(default_factory=set)
     grouped: set[str] = field(default_factory=set)
-    rounded: set[str] = field(default_factory=set)
+    roundings: dict[str, NDArray[np.float64]] = field(default_factory=dict)
     singles: set[str] = field(default_factory=set)
     filled: set[tuple[str, int]] = field(default_factory=set)
 
@@ -261,7 +261,8 @@ class Findings:
             self.n_rows += other.n_rows
             self.doubts |= other.doubts
             self.grouped |= other.grouped
-            self.rounded |= other.rounded
+            for name, maxima in other.roundings.items():
+                self.roundings[name] = np.fmax(maxima, self.roundings.get(name, maxima))
             self.singles |= other.singles
             self.filled |= other.filled
             for own, more in ((self.evidence, other.evidence), (self.serials, other.serials)):

@@ -68,13 +68,13 @@ def to_toml(config: RunConfig) -> str:
     ['seed = 0', 'rounds = 5', 'edition = 1', '[data]']
     """
 
-    def lines(table: dict[str, Any], prefix: str) -> list[str]:
+    def text(value: object) -> str:  # these values are written the same way in TOML and JSON
+        return json.dumps(value, ensure_ascii=False)
+
+    def lines(given: dict[str, Any], prefix: str) -> list[str]:
+        table = {key if key.isascii() and key.isidentifier() else text(key): value for key, value in given.items()}
         inner = {key: value for key, value in table.items() if isinstance(value, dict)}
-        own = [
-            f"{key} = {json.dumps(value, ensure_ascii=False)}"  # these values are written the same way in TOML and JSON
-            for key, value in table.items()
-            if value is not None and key not in inner
-        ]
+        own = [f"{key} = {text(value)}" for key, value in table.items() if value is not None and key not in inner]
         for key, value in inner.items():
             own += [f"[{prefix}{key}]", *lines(value, f"{prefix}{key}.")]
         return own
