@@ -32,6 +32,8 @@ VOWPAL_OPTIONS = ("--loss_function", "logistic", "--bit_precision", "22", "--qui
 TENFOLD = "clicks x 10"
 TIME_AIMS = {"clicks": 0.8, TENFOLD: 0.6, "flights": 1.2}
 """Relative to Vowpal Wabbit."""
+MEMORY_AIMS = {"clicks": 1.7}
+"""Relative to the larger of Vowpal Wabbit and its conversion."""
 ROW_BYTES_AIM = 250.0
 MIN_ROWS = 10_000
 LIMIT_S = 24 * 3600.0
@@ -232,12 +234,14 @@ def _cells(samples: Sequence[Steps], log_loss: float) -> Row:
 
 
 def _beside_peers(name: str, turns: Sequence[dict[str, Steps]]) -> Iterator[Row]:
-    """Yield goco's costs relative to the peers. The memory of Vowpal Wabbit is its own, without the conversion."""
+    """Yield goco's costs relative to the peers. The memory of Vowpal Wabbit comes without and with the conversion."""
     for peer in (tool for tool in turns[0] if tool != GOCO):
         ratios = [_whole(turn[GOCO]).seconds / _whole(turn[peer]).seconds for turn in turns]
         yield figure(f"{name}: time of goco / {peer}", ratios, at_most=TIME_AIMS.get(name) if peer == VOWPAL else None)
     ratios = [_whole(turn[GOCO]).mib / turn[VOWPAL]["pass"].mib for turn in turns]
     yield figure(f"{name}: memory of goco / {VOWPAL}", ratios)
+    ratios = [_whole(turn[GOCO]).mib / _whole(turn[VOWPAL]).mib for turn in turns]
+    yield figure(f"{name}: memory of goco / {VOWPAL} with its conversion", ratios, at_most=MEMORY_AIMS.get(name))
 
 
 def _serial_parts(name: str, job: Job, has_aims: bool) -> Iterator[Row]:
