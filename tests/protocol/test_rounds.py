@@ -22,6 +22,7 @@ from goco_mpi.protocol.gossip.messages import HEADER_SIZE, N_TIMING_FIELDS, RUNN
 from goco_mpi.protocol.gradient_work import GradientWork
 from goco_mpi.protocol.observer import CallAfterRound, Observer
 from goco_mpi.protocol.rounds import RankRounds, Worker
+from goco_mpi.record.recorders import TimelineRecorder
 
 STEP_SIZE = 0.5
 
@@ -250,6 +251,17 @@ def test_a_slow_neighbour_is_skipped_and_trusted_again_later() -> None:
     assert run.mixed == [[None]] * 4 + [[4.0], [5.0], [6.0], [7.0]]
     assert rank.worker.gradients.counts.gradients == 8
     assert (rank.exchange.counts().missed, rank.exchange.counts().suspected) == (4, 1)
+
+
+@pytest.mark.parametrize("slow", [0, 1])
+def test_timeline_has_only_the_slow_neighbour_as_a_suspect(slow: int) -> None:
+    # The slow neighbour misses the deadline of round 1.
+    messages = [(0.5, slow, 0), *((0.75 + round_, 1 - slow, round_) for round_ in range(4))]
+    recorder = TimelineRecorder()
+    ScriptedRun(n_rounds=4, messages=messages, n_neighbors=2, gossip_s=0.5, observers=[recorder]).go()
+    suspects = recorder.table(degree=2, clock_offset_s=0.0)[:, -2:]
+    assert suspects[:, slow].tolist() == [False, False, True, True]
+    assert not suspects[:, 1 - slow].any()
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import json
-import re
 import shutil
 from collections import Counter
 from collections.abc import Callable
@@ -17,7 +16,7 @@ import pytest
 from goco_mpi.cli.main import main
 from goco_mpi.record.events import NONE
 from goco_mpi.record.run_directory import read_run, read_tables
-from goco_mpi.report.timeline import trace
+from goco_mpi.report.timeline import MIXED, trace
 
 N_RANKS, ROUNDS, SLOW = 4, 40, 2
 NEIGHBORS = {rank: sorted({(rank - 1) % N_RANKS, (rank + 1) % N_RANKS}) for rank in range(N_RANKS)}
@@ -42,6 +41,7 @@ work_s = 2e-3
 [record]
 timeline = true
 """
+WAITING = ["method.gradient_deadline_s=inf", "method.message_deadline_s=inf", "inject.kind=none"]
 SLICES = ["compute", "wait", "mix"]
 
 Event = dict[str, Any]
@@ -50,8 +50,24 @@ Runner = Callable[..., Path]
 
 @pytest.fixture(scope="module")
 def recorded(run_experiment: Runner) -> Path:
-    """A run with a slow rank."""
+    """A run with a slow rank. On a busy machine any other rank can be late too."""
     return run_experiment("recorded")
+
+
+@pytest.fixture(scope="module")
+def scripted(run_experiment: Runner) -> Path:
+    """Four rounds in step, rewritten so that only the first message of the slow rank arrives."""
+    path = run_experiment("scripted", "rounds=4", *WAITING)
+    tables = {name: read_tables(path, name) for name in ("events", "timeline")}
+    for rank in NEIGHBORS[SLOW]:
+        place, times = NEIGHBORS[rank].index(SLOW), tables["timeline"][rank]
+        arrivals, suspects = np.hsplit(times[:, MIXED + 1 :], 2)
+        tables["events"][rank][:-1, 2 + place] = 0  # the step whose vector is used
+        arrivals[:, place] = arrivals[0, place]
+        suspects[2:, place] = True
+    for name, of_ranks in tables.items():
+        np.savez(path / f"{name}.npz", **{f"rank{rank}": table for rank, table in enumerate(of_ranks)})
+    return path
 
 
 @pytest.fixture(scope="module")
@@ -166,9 +182,8 @@ def test_every_mixed_vector_has_one_arrow(recorded: Path, events: list[Event]) -
 
 @pytest.mark.medium
 def test_resumed_run_continues_numbers_of_steps(run_experiment: Runner) -> None:
-    waiting = ["method.gradient_deadline_s=inf", "method.message_deadline_s=inf", "inject.kind=none"]
-    run_experiment("resumed", f"rounds={ROUNDS // 2}", "checkpoint.every=10", *waiting)
-    path = run_experiment("resumed", f"rounds={ROUNDS}", "checkpoint.every=10", *waiting, resume=True)
+    run_experiment("resumed", f"rounds={ROUNDS // 2}", "checkpoint.every=10", *WAITING)
+    path = run_experiment("resumed", f"rounds={ROUNDS}", "checkpoint.every=10", *WAITING, resume=True)
     tables, found = read_tables(path, "events"), trace(read_run(path))["traceEvents"]
     first = ROUNDS - (len(tables[0]) - 1)
     assert first >= 10
@@ -215,23 +230,34 @@ def test_times_never_decrease(recorded: Path) -> None:
         assert set(np.unique(when[:, 5:])) <= {0.0, 1.0}
 
 
-def test_slow_rank_is_suspected_by_its_neighbours(events: list[Event]) -> None:
-    suspects = [event["args"]["not waited for"] for rank in NEIGHBORS[SLOW] for event in slices(events, rank)[1::3]]
-    assert [SLOW] in suspects
+def test_trace_names_the_suspects_of_each_wait(scripted: Path) -> None:
+    found = trace(read_run(scripted))["traceEvents"]
+    for rank in range(N_RANKS):
+        suspects = [SLOW] if rank in NEIGHBORS[SLOW] else []
+        assert [wait["args"]["not waited for"] for wait in slices(found, rank)[1::3]] == [[], [], suspects, suspects]
 
 
-def test_round_table_says_who_was_not_waited_for(recorded: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["report", str(recorded), "--round", "0"]) == 0
-    first = capsys.readouterr().out
-    assert " no " not in first  # no rank is a suspect before the first wait
-    neighbor = NEIGHBORS[SLOW][0]
-    suspected = read_tables(recorded, "timeline")[neighbor][:, 3 + 2 + NEIGHBORS[neighbor].index(SLOW)]
-    round_ = int(read_tables(recorded, "events")[neighbor][np.flatnonzero(suspected)[-1], 0])
-    assert main(["report", str(recorded), "--round", str(round_)]) == 0
-    rows = [[cell.strip() for cell in line.split("│")[1:-1]] for line in capsys.readouterr().out.splitlines()]
-    (row,) = [row for row in rows if row[:2] == [str(neighbor), str(SLOW)]][-1:]
-    assert row[2] == "no"
-    assert re.fullmatch(r"a suspect since round \d+, when it missed the deadline", row[4])
+@pytest.mark.parametrize(
+    ("round_", "of_slow"),
+    [
+        (0, ["yes", "of this round", ""]),
+        (1, ["yes", "1 round old", "not there when the wait ended"]),
+        (3, ["no", "3 rounds old", "a suspect since round 1, when it missed the deadline"]),
+    ],
+)
+def test_round_table_says_who_was_not_waited_for(
+    scripted: Path, round_: int, of_slow: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["report", str(scripted), "--round", str(round_)]) == 0
+    lines = [line for line in capsys.readouterr().out.splitlines() if "│" in line]
+    assert [[cell.strip() for cell in line.split("│")[1:-1]] for line in lines] == [
+        [str(rank), str(neighbor), *(of_slow if neighbor == SLOW else ["yes", "of this round", ""])]
+        for rank in range(N_RANKS)
+        for neighbor in NEIGHBORS[rank]
+    ]
+
+
+def test_round_table_refuses_wrong_options(recorded: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["report", str(recorded), "--round", "1000"]) == 2
     assert "--round must be a round" in capsys.readouterr().err
     assert main(["report", str(recorded), "--round", "0", "--html", "page.html"]) == 2
