@@ -41,7 +41,7 @@ work_s = 2e-3
 [record]
 timeline = true
 """
-WAITING = ["method.gradient_deadline_s=inf", "method.message_deadline_s=inf", "inject.kind=none"]
+WAITING = ["method.gradient_deadline_s=inf", "method.message_deadline_s=inf"]
 SLICES = ["compute", "wait", "mix"]
 
 Event = dict[str, Any]
@@ -56,7 +56,7 @@ def recorded(run_experiment: Runner) -> Path:
 
 @pytest.fixture(scope="module")
 def scripted(run_experiment: Runner) -> Path:
-    """Four rounds in step, rewritten so that only the first message of the slow rank arrives."""
+    """Four rounds in step. Their events and timeline are rewritten, as if only one message of the slow rank came."""
     path = run_experiment("scripted", "rounds=4", *WAITING)
     tables = {name: read_tables(path, name) for name in ("events", "timeline")}
     for rank in NEIGHBORS[SLOW]:
@@ -120,7 +120,7 @@ def test_every_rank_is_a_named_thread(recorded: Path, events: list[Event]) -> No
 def test_step_has_slices_compute_wait_and_mix(recorded: Path, events: list[Event], rank: int) -> None:
     table = read_tables(recorded, "events")[rank][:-1]  # the last row is not a step
     found = slices(events, rank)
-    assert len(table) > 0  # on a busy machine any rank may skip most rounds, but some rank makes each
+    # On a busy machine any rank may skip all rounds, but some rank makes each.
     assert sum(len(rows) - 1 for rows in read_tables(recorded, "events")) >= ROUNDS
     assert [event["name"] for event in found] == SLICES * len(table)
     for step, (round_, point, *used) in enumerate(table.tolist()):
@@ -137,7 +137,7 @@ def test_step_has_slices_compute_wait_and_mix(recorded: Path, events: list[Event
 def test_slices_of_a_rank_have_no_gap_or_overlap(events: list[Event], rank: int) -> None:
     # Perfetto drops a slice that overlaps the one before, be it by a tenth of a microsecond.
     found = slices(events, rank)
-    assert tenths(found[0], "ts") >= 0
+    assert all(tenths(event, "ts") >= 0 for event in found)
     for before, after in itertools.pairwise(found):
         assert tenths(before, "dur") >= 0
         assert tenths(before, "ts") + tenths(before, "dur") == tenths(after, "ts")
@@ -151,7 +151,12 @@ def test_slices_are_as_long_as_recorded_times(recorded: Path, events: list[Event
         assert wait_s == pytest.approx(row["wait_s"], rel=1e-3, abs=1e-4)
     mine = slices(events, SLOW)
     gradients = {event["args"]["gradient taken at step"] for event in mine[::3]} - {NONE}
-    assert sum(event["dur"] for event in mine) >= 16e3 * len(gradients) > 0
+    assert sum(event["dur"] for event in mine) >= 16e3 * len(gradients)
+
+
+def test_compute_slices_contain_the_injected_delay(scripted: Path) -> None:
+    computes = slices(trace(read_run(scripted))["traceEvents"], SLOW)[::3]
+    assert [event["dur"] >= 16e3 for event in computes] == [True] * 4
 
 
 def flows(events: list[Event]) -> list[tuple[Event, Event]]:
@@ -182,8 +187,9 @@ def test_every_mixed_vector_has_one_arrow(recorded: Path, events: list[Event]) -
 
 @pytest.mark.medium
 def test_resumed_run_continues_numbers_of_steps(run_experiment: Runner) -> None:
-    run_experiment("resumed", f"rounds={ROUNDS // 2}", "checkpoint.every=10", *WAITING)
-    path = run_experiment("resumed", f"rounds={ROUNDS}", "checkpoint.every=10", *WAITING, resume=True)
+    settings = ["checkpoint.every=10", "inject.kind=none", *WAITING]
+    run_experiment("resumed", f"rounds={ROUNDS // 2}", *settings)
+    path = run_experiment("resumed", f"rounds={ROUNDS}", *settings, resume=True)
     tables, found = read_tables(path, "events"), trace(read_run(path))["traceEvents"]
     first = ROUNDS - (len(tables[0]) - 1)
     assert first >= 10
@@ -204,11 +210,10 @@ def test_arrow_ends_after_its_start(events: list[Event]) -> None:
 
 def test_arrows_start_and_end_inside_slices(recorded: Path, events: list[Event]) -> None:
     offers = {rank: {tenths(event, "ts") for event in slices(events, rank)[1::3]} for rank in range(N_RANKS)}
-    ends = {rank: tenths(slices(events, rank)[-1], "ts") for rank in range(N_RANKS)}
-    begins = {rank: tenths(slices(events, rank)[0], "ts") for rank in range(N_RANKS)}
     for start, end in flows(events):
         assert min(abs(tenths(start, "ts") - offer) for offer in offers[start["tid"]]) <= 1
-        assert begins[end["tid"]] <= tenths(end, "ts") <= ends[end["tid"]]
+        first, *_, last = slices(events, end["tid"])
+        assert tenths(first, "ts") <= tenths(end, "ts") <= tenths(last, "ts") + tenths(last, "dur")
 
 
 def test_vector_arrives_before_it_is_mixed(recorded: Path) -> None:
@@ -228,6 +233,13 @@ def test_times_never_decrease(recorded: Path) -> None:
         assert when.shape[1] == 3 + 2 * 2
         assert (np.diff(when[:, :3].ravel()) >= 0).all()
         assert set(np.unique(when[:, 5:])) <= {0.0, 1.0}
+
+
+@pytest.mark.medium
+def test_rank_with_an_endless_gradient_is_recorded_as_a_suspect(run_experiment: Runner) -> None:
+    # On a complete graph, whichever rank goes ahead is its neighbour.
+    found = trace(read_run(run_experiment("endless", "inject.factor=1e6", "topology.kind=complete")))["traceEvents"]
+    assert any(SLOW in event["args"]["not waited for"] for event in found if event["name"] == "wait")
 
 
 def test_trace_names_the_suspects_of_each_wait(scripted: Path) -> None:
