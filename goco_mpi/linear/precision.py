@@ -1,6 +1,6 @@
 """The tolerance at which the solver's error is far below the statistical error of a model.
 
-A model that `only_predicts` is fitted in the *lean* way, which saves most passes over its rows:
+A model that `only_predicts` is fitted *approximately*, which saves most passes over its rows:
 
 - The columns are not counted, as a table knows its categories.
 - The preconditioner has the smallest head, and the fits of the search share it and their slices.
@@ -19,7 +19,7 @@ FINEST = 1e-7
 MANY_ROWS = 100_000
 """Rows from which data count as large: fewer digits then save much time, and so many give a precise score."""
 MAX_NUMBERS = 256
-"""Features of a lean problem that are no categories. They must all fit into the head of its preconditioner."""
+"""Features of an approximate problem that are no categories. They must all fit into the head of its preconditioner."""
 OF_PREDICTIONS = 1e-2
 """The tolerance of a model that `only_predicts`. Its remaining error is about 1e-4 of its loss."""
 

@@ -268,7 +268,7 @@ def _fit_training_rows(
     plan = replace(plan, weights_are_counts=held_out.counts == "yes", last_scales=held_out.scales(training))
     adapted, max_passes = plan.for_rows(held_out.ends[-1]), np.inf
     if adapted.tolerance != plan.tolerance and not fit.first_params.any():  # a warm start may know the test rows
-        tolerance = tolerance if plan.is_lean else max(tolerance, adapted.tolerance)
+        tolerance = tolerance if plan.is_approximate else max(tolerance, adapted.tolerance)
         max_passes = -1 if cast("SpreadFolds", adapted.folds).held_out <= FEW_HELD_OUT else np.inf
     watch = replace(watch, needs_matrix=plan.is_short)
     return (yield from short_search.algorithm_of(plan)(training, plan, fit, tolerance, max_passes, watch))

@@ -85,10 +85,10 @@ def refit_text(result: Mapping[str, Any]) -> str:
     return text + doubt if refit["weights_are_counts"] == "perhaps" else text
 
 
-def lean_text(result: Mapping[str, Any]) -> str:
+def approximation_text(result: Mapping[str, Any]) -> str:
     """Return sentences for a fit that has only made its predictions precise; empty for any other."""
     text = "The fit ends when its predictions have settled. For precise coefficients, set method.tolerance = 1e-7."
-    return text if (result.get("path") or {}).get("is_lean") else ""
+    return text if (result.get("path") or {}).get("is_approximate") else ""
 
 
 def absence_text(absent: Mapping[int, str], unscored: Mapping[str, Any] | None) -> str:

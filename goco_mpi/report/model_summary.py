@@ -11,7 +11,7 @@ import numpy as np
 
 from goco_mpi.linear.objectives import is_regression
 from goco_mpi.record.data_identity import identity_in
-from goco_mpi.record.problems import lean_text, refit_text
+from goco_mpi.record.problems import approximation_text, refit_text
 from goco_mpi.record.run_directory import PREPARATION, RunRecord, log_loss_text
 from goco_mpi.report.console import printable
 
@@ -80,7 +80,7 @@ def entries(record: RunRecord) -> list[tuple[str, str]]:
 def notes(run: Mapping[str, Any]) -> list[str]:
     """Return the sentences that belong beside the score: which fit has it, how exact that is, and the warning."""
     result = run["result"]
-    return [text for text in (refit_text(result), lean_text(result), result.get("warning")) if text]
+    return [text for text in (refit_text(result), approximation_text(result), result.get("warning")) if text]
 
 
 def _searched_strength(result: Mapping[str, Any]) -> float | None:

@@ -131,7 +131,7 @@ def class_sizes(rows: WeightedRows, piece: int, n_pieces: int, n_classes: int) -
 def class_weights(problem: Problem, rows: WeightedRows, n_classes: int) -> Array:
     """Return the summed weights of each class, or of all rows if ``n_classes`` is 1.
 
-    Unless the problem is lean, they are added from the first row to the last, as replays need these bits.
+    Unless the problem is approximate, they are added from the first row to the last, as replays need these bits.
     """
 
     def added(targets: Array, weights: Array, before: Array) -> Array:
@@ -139,7 +139,7 @@ def class_weights(problem: Problem, rows: WeightedRows, n_classes: int) -> Array
         return np.asarray(np.bincount(np.append(np.arange(n_classes), classes), np.append(before, weights)), float)
 
     found = np.zeros(n_classes)
-    if problem.is_lean:
+    if problem.is_approximate:
         return np.asarray(vectors.total(partial(added, before=found), rows.targets, rows.weights))
     for part in vectors.parts(rows.n_rows):  # whole vectors would take 16 bytes for each row
         found = added(rows.targets[part], rows.weights[part], found)

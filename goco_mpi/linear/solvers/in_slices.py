@@ -98,7 +98,7 @@ class SlicedState(SolverState):
                 course = replace(local.course, idle=IdleCount())  # their differences may have stalled the steps
                 again = replace(local, ending=None, search=local.search.restarted(), course=course)
                 return (yield from state._joined(again))
-            if self.watch.needs_matrix and problem.is_lean:  # the next fit goes on in these slices
+            if self.watch.needs_matrix and problem.is_approximate:  # the next fit goes on in these slices
                 ended = replace(local, search=local.search.only_point())
                 return (yield from replace(state, local=ended, ending=local.ending, has_moved=True).with_params())
             matrix = local.matrix if self.watch.needs_matrix else None

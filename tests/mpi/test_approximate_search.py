@@ -102,7 +102,7 @@ def with_outliers(size, share=0.001, offset=0.0, filled=1.0):
 @pytest.mark.parametrize("kind", [{}, {"share": 0.005}, {"offset": 100.0}, {"share": 0.003, "filled": 0.3}], ids=str)
 def test_outliers_do_not_end_a_fit_early(experiment, kind):
     result = goco.train(experiment(frame := with_outliers(99_999.0, **kind), scaled_penalty=False))
-    assert result.success and result.path["is_lean"]
+    assert result.success and result.path["is_approximate"]
     assert result.fun == pytest.approx(least_objective(frame, result.path["chosen"]), rel=1e-3)
     tame = goco.train(experiment(with_outliers(12.0, **kind), scaled_penalty=False) | EXACT)  # they have no loss either
     assert min(result.path["losses"][0][0]) == pytest.approx(min(tame.path["losses"][0][0]), rel=3e-3)
@@ -122,7 +122,7 @@ def test_slow_fits_and_the_one_with_the_test_score_go_on_for_longer(experiment):
 
 @pytest.mark.variants("all")
 @pytest.mark.parametrize("form", ["sparse file", "standardized", "many numbers"])
-def test_only_a_table_of_categories_is_lean(session, experiment, monkeypatch, form):
+def test_only_a_table_of_categories_is_approximate(session, experiment, monkeypatch, form):
     tables = experiment(frame := with_outliers(12.0))
     if form == "sparse file":
         session.from_root(lambda: dump_svmlight_file(features_of(frame), frame.label, "clicks.svm"))
@@ -131,7 +131,7 @@ def test_only_a_table_of_categories_is_lean(session, experiment, monkeypatch, fo
         tables["data"]["standardize"] = True
     else:
         monkeypatch.setattr("goco_mpi.linear.precision.MAX_NUMBERS", 0)
-    assert "is_lean" not in goco.train(tables).path
+    assert "is_approximate" not in goco.train(tables).path
 
 
 def test_a_tolerance_of_the_user_gives_the_bits_of_edition_3_and_the_optimum(experiment):
