@@ -47,7 +47,7 @@ def print_result(out: Path) -> None:
     from goco_mpi.record.checkpoint_files import directory_of, newest_number
     from goco_mpi.record.endings import STOPPED_EARLY
     from goco_mpi.record.outcome import needs_more_rounds, strength_of
-    from goco_mpi.record.problems import absence_text, left_out_text, refit_text
+    from goco_mpi.record.problems import absence_text, approximation_text, left_out_text, refit_text
     from goco_mpi.record.run_directory import absent_ranks, log_loss_text, read_run
     from goco_mpi.record.slow_ranks import slow_text
 
@@ -86,9 +86,8 @@ def print_result(out: Path) -> None:
     if "left_out" in result:
         print(left_out_text(result["left_out"]))
     absence = absence_text(absent_ranks(result), result.get("unscored_test_rows"))
-    for line in filter(
-        None, (refit_text(result), run.rank_error_text, slow_text(result), absence, _advice(config, result))
-    ):
+    of_fit = refit_text(result), approximation_text(result)
+    for line in filter(None, (*of_fit, run.rank_error_text, slow_text(result), absence, _advice(config, result))):
         print(line)
     if "overfitting" in result:
         from goco_mpi.report.findings.overfitting import overfitting, sentence

@@ -52,10 +52,10 @@ def _stored_target(record: RunRecord) -> str | None:
 
 
 def sentence(record: RunRecord) -> str:
-    """Return the model, its log loss and its refit, for a report that begins with the speed; it may be empty."""
+    """Return the model, its log loss and its kind of fit, for a report that begins with the speed; it may be empty."""
     result = record.run["result"]
     texts = [f"Model: {text}{log_loss_text(result, '; log loss ')}." for _, text in subject(record)]
-    return " ".join([*texts, refit_text(result)]).strip()
+    return " ".join(filter(None, [*texts, refit_text(result), approximation_text(result)]))
 
 
 def entries(record: RunRecord) -> list[tuple[str, str]]:

@@ -15,6 +15,7 @@ from sklearn.metrics import log_loss
 from sklearn.preprocessing import OneHotEncoder
 
 import goco_mpi as goco
+from goco_mpi.cli.experiment_commands import print_result
 from goco_mpi.cli.main import main
 from goco_mpi.data import readers
 from goco_mpi.linear.paths import short_search
@@ -169,6 +170,18 @@ def test_the_penalty_is_the_minimum_of_a_parabola_and_is_reported_so(session, ex
         said += f"log loss {best:.5g} on"
         assert said in (printed := capsys.readouterr().out) and "For precise coefficients, set method.tol" in printed
         assert (replayed := replay(read_run(Path("run")))).agrees and replayed.tolerance < 1e-9
+    session.barrier()
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("keys", [{}, EXACT], ids=str)
+def test_each_summary_says_whether_the_coefficients_are_approximate(session, experiment, capsys, keys):
+    goco.train(experiment(clicks()) | keys, out="run")
+    if session.root:
+        for show in (lambda: print_result(Path("run")), lambda: main(["report", "run", "run"])):
+            capsys.readouterr()
+            show()
+            assert ("For precise coefficients" in capsys.readouterr().out) == (not keys)
     session.barrier()
 
 
