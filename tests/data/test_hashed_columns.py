@@ -124,8 +124,8 @@ def test_a_notice_names_the_numbers_that_float32_makes_alike(capsys, name):
 
 
 def test_a_sweep_keeps_any_names_of_columns():
-    names = ["user.id", "é \"q'😀", "2nd", "a = b", "plain"]
-    data = {"n_categories": dict.fromkeys(names, 9), "bins": dict.fromkeys(names, 4), "missing": {"*": ["?"]}}
+    names = ["user.id", "é \"q'😀", "2nd", "a = b", "plain", "", "a\nb", "a\x7f\x00"]
+    data = {"n_categories": dict.fromkeys(names, 9), "bins": dict.fromkeys(names, 4), "missing": {"*": names}}
     config = parse_config({"data": {"source": "t.csv", **data}})
     assert parse_config(tomllib.loads(to_toml(config))).data == config.data
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 from typing import Any
 
 from goco_mpi.config.schema import RunConfig, to_dict
+from goco_mpi.config.toml_text import inline
 from goco_mpi.errors import InputError, RunError, check_range
 from goco_mpi.record.atomic_files import atomic_file
 from goco_mpi.simulate.sweeps.sweep_file import Member, Sweep
@@ -68,13 +68,10 @@ def to_toml(config: RunConfig) -> str:
     ['seed = 0', 'rounds = 5', 'edition = 1', '[data]']
     """
 
-    def text(value: object) -> str:  # these values are written the same way in TOML and JSON
-        return json.dumps(value, ensure_ascii=False)
-
     def lines(given: dict[str, Any], prefix: str) -> list[str]:
-        table = {key if key.isascii() and key.isidentifier() else text(key): value for key, value in given.items()}
+        table = {key if key.isascii() and key.isidentifier() else inline(key): value for key, value in given.items()}
         inner = {key: value for key, value in table.items() if isinstance(value, dict)}
-        own = [f"{key} = {text(value)}" for key, value in table.items() if value is not None and key not in inner]
+        own = [f"{key} = {inline(value)}" for key, value in table.items() if value is not None and key not in inner]
         for key, value in inner.items():
             own += [f"[{prefix}{key}]", *lines(value, f"{prefix}{key}.")]
         return own
