@@ -86,9 +86,10 @@ def refit_text(result: Mapping[str, Any]) -> str:
 
 
 def approximation_text(result: Mapping[str, Any]) -> str:
-    """Return sentences for a fit that has only made its predictions precise; empty for any other."""
+    """Return sentences for a finished fit that has only made its predictions precise; empty for any other."""
     text = "The fit ends when its predictions have settled. For precise coefficients, set method.tolerance = 1e-7."
-    return text if (result.get("path") or {}).get("is_approximate") else ""
+    is_approximate = (result.get("path") or {}).get("is_approximate")
+    return text if is_approximate and result["stopped_by"] == "tolerance" else ""
 
 
 def absence_text(absent: Mapping[int, str], unscored: Mapping[str, Any] | None) -> str:

@@ -174,7 +174,7 @@ def test_the_penalty_is_the_minimum_of_a_parabola_and_is_reported_so(session, ex
 
 
 @pytest.mark.variants("all")
-@pytest.mark.parametrize("keys", [{}, EXACT], ids=str)
+@pytest.mark.parametrize("keys", [{}, EXACT, {"rounds": 8}], ids=str)
 def test_each_summary_says_whether_the_coefficients_are_approximate(session, experiment, capsys, keys):
     goco.train(experiment(clicks()) | keys, out="run")
     if session.root:
@@ -182,6 +182,8 @@ def test_each_summary_says_whether_the_coefficients_are_approximate(session, exp
             capsys.readouterr()
             show()
             assert ("For precise coefficients" in capsys.readouterr().out) == (not keys)
+        main(["report", "run", "--coefficients=table.csv"])
+        assert ("For precise coefficients" in capsys.readouterr().err) == (not keys)
     session.barrier()
 
 
