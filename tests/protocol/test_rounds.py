@@ -86,6 +86,8 @@ class ScriptedRun(Observer):
     compute_s, gossip_s : float
         Deadlines.
     stop_within : int, optional
+    age_grows : bool
+        With it, a rank that is behind listens before it sends.
     observers : sequence of Observer
 
     Attributes
@@ -115,6 +117,7 @@ class ScriptedRun(Observer):
         compute_s: float = math.inf,
         gossip_s: float = math.inf,
         stop_within: int | None = None,
+        age_grows: bool = False,
         observers: Sequence[Observer] = (),
     ) -> None:
         self.now = 0.0
@@ -134,7 +137,7 @@ class ScriptedRun(Observer):
         neighbors = tuple(range(1, 1 + n_neighbors))
         held = np.ones((1 + n_neighbors, n_shards), dtype=bool)
         context = WorkerContext(0, 1 + n_neighbors, neighbors, local, held, n_shards)
-        mixing = Mixing(np.full(n_neighbors, 0.5 / max(n_neighbors, 1)), 20)
+        mixing = Mixing(np.full(n_neighbors, 0.5 / max(n_neighbors, 1)), 20, age_grows=age_grows)
         self._gradients = GradientWork(0, local, StragglerModel(Injection(), 1), late)
         worker = Worker(method, context, mixing, self._gradients, lambda round_: STEP_SIZE, Deadline(compute_s, 1.0))
         state = method.start(np.zeros(1), context)
@@ -311,6 +314,23 @@ def test_a_rank_far_behind_exchanges_during_its_gradient(
     n_blocks_before_first_step = run.log[: run.log.index("step")].count("compute")
     assert n_blocks_before_first_step == (9 if newest_round == 1 else 4)
     assert rank.counts.jumped == 0  # rounds are only counted as skipped between two gradients
+
+
+@pytest.mark.parametrize(("age_grows", "mixed_in"), [(False, [2, 2, 3]), (True, [2, 2, 2, 3])])
+def test_a_callback_gets_each_round_once(age_grows: bool, mixed_in: list[int]) -> None:
+    seen: list[int] = []
+    run = ScriptedRun(
+        n_rounds=4,
+        shard_s=[9, 1],
+        messages=[(1.5 + round_, 0, round_) for round_ in range(3)],
+        n_neighbors=1,
+        gossip_s=0.0,
+        age_grows=age_grows,
+        observers=[CallAfterRound(lambda round_, params: seen.append(round_))],
+    )
+    run.go()
+    assert [round_ for round_, _ in run.steps] == mixed_in
+    assert seen == [2, 3, 4]
 
 
 def test_after_a_wait_the_rank_continues_in_the_newest_round() -> None:
