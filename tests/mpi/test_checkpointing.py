@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 import shutil
-import time
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -26,11 +26,12 @@ from goco_mpi.config.schema import RunConfig, replace, to_dict
 from goco_mpi.core.methods import State, method_class
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError
+from goco_mpi.mpi.run.checkpoint import checkpoint_writer
 from goco_mpi.mpi.run.setup import Control
 from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.stop.stop_conditions import StopConditions
-from goco_mpi.protocol.observer import CallAfterRound
+from goco_mpi.protocol.observer import CallAfterRound, Observer
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.run_directory import read_run, write_run
@@ -326,23 +327,44 @@ def test_a_damaged_file_makes_all_ranks_use_an_older_checkpoint(
             run_with_checkpoints(session, out, config, resume=True)
 
 
+class SlowDisk(Observer):
+    """A clock that counts the rounds, and threads whose writes each last for so many of them."""
+
+    def __init__(self, n_rounds: int) -> None:
+        self.n_rounds, self.now = n_rounds, 0
+        self.written: set[int] = set()
+
+    def after_round(self, rank: Any) -> None:
+        self.now += 1
+
+    def write(self, number: int, *part: Any) -> None:
+        self.now += self.n_rounds
+        self.written.add(number)
+
+    def thread(self, target: Any, **options: Any) -> SimpleNamespace:
+        began = self.now
+        target()
+        end, self.now = self.now, began
+
+        def join(timeout: float | None = None) -> None:
+            self.now = max(self.now, end)
+
+        return SimpleNamespace(start=lambda: None, join=join, is_alive=lambda: self.now < end)
+
+
 @pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 def test_ranks_that_write_slowly_write_the_same_checkpoints(session: Session, monkeypatch: pytest.MonkeyPatch) -> None:
-    written: set[int] = set()
-
-    def write(files: checkpoint_files.CheckpointFiles, number: int, *part: Any) -> None:
-        time.sleep(4e-3 * (1 + session.rank))
-        written.add(number)
-
-    monkeypatch.setattr(checkpoint_files.CheckpointFiles, "write", write)
-    config = real(session.size, rounds=600, inject={"work_s": 5e-4, "factor": 1.0}, checkpoint={"every": 1})
+    disk = SlowDisk(3 + 4 * session.rank)
+    monkeypatch.setattr(checkpoint_files.CheckpointFiles, "write", disk.write)
+    monkeypatch.setattr(checkpoint_writer, "time", SimpleNamespace(perf_counter=lambda: disk.now))
+    monkeypatch.setattr(checkpoint_writer, "threading", SimpleNamespace(Thread=disk.thread, TIMEOUT_MAX=INF))
+    config = parse_config(scripted(session.size, rounds=600, checkpoint={"every": 1}))
     with common_directory(session) as directory:
-        run_with_checkpoints(session, directory / "run", config)
-    numbers = session.comm.allgather(written)
-    fewest = min(len(one) for one in numbers)
-    assert 5 < fewest < 400
-    assert len(set.intersection(*numbers)) > fewest // 2
+        run_with_checkpoints(session, directory / "run", config, observers=[disk])
+    numbers = session.comm.allgather(disk.written)
+    assert 300 < len(disk.written) * disk.n_rounds <= 600  # the disk is busy for over half of the rounds
+    assert set.intersection(*numbers) == numbers[-1]
 
 
 @pytest.mark.mpi(min_size=1)

@@ -28,10 +28,16 @@ pytestmark = [pytest.mark.mpi(min_size=3), pytest.mark.ranks(3)]
 
 
 def standing_still(frozen, until):
-    """Return a callback with which a rank waits after its second round, until all others have reached a round."""
+    """Return a callback with which a rank waits after its second round, until all others have reached a round.
+
+    Up to that round the others keep in step, so that none of them falls behind on a busy machine.
+    """
     comm, is_done = WORLD.Dup(), []
+    others = comm.Split(comm.rank == frozen)
 
     def callback(round_, params):
+        if not is_done:
+            others.Barrier()
         if not is_done and round_ >= (2 if comm.rank == frozen else until):
             is_done.append(True)
             if comm.rank == frozen:
