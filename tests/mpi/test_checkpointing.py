@@ -328,7 +328,7 @@ def test_a_damaged_file_makes_all_ranks_use_an_older_checkpoint(
 
 
 class SlowDisk(Observer):
-    """A clock that counts the rounds, and threads whose writes each last for so many of them."""
+    """A clock that counts the rounds, and threads whose writes last for so many of them until round 600."""
 
     def __init__(self, n_rounds: int) -> None:
         self.n_rounds, self.now = n_rounds, 0
@@ -338,7 +338,7 @@ class SlowDisk(Observer):
         self.now += 1
 
     def write(self, number: int, *part: Any) -> None:
-        self.now += self.n_rounds
+        self.now += self.n_rounds if number <= 600 else 0
         self.written.add(number)
 
     def thread(self, target: Any, **options: Any) -> SimpleNamespace:
@@ -359,12 +359,14 @@ def test_ranks_that_write_slowly_write_the_same_checkpoints(session: Session, mo
     monkeypatch.setattr(checkpoint_files.CheckpointFiles, "write", disk.write)
     monkeypatch.setattr(checkpoint_writer, "time", SimpleNamespace(perf_counter=lambda: disk.now))
     monkeypatch.setattr(checkpoint_writer, "threading", SimpleNamespace(Thread=disk.thread, TIMEOUT_MAX=INF))
-    config = parse_config(scripted(session.size, rounds=600, checkpoint={"every": 1}))
+    config = parse_config(scripted(session.size, rounds=800, checkpoint={"every": 1}))
     with common_directory(session) as directory:
         run_with_checkpoints(session, directory / "run", config, observers=[disk])
-    numbers = session.comm.allgather(disk.written)
-    assert 300 < len(disk.written) * disk.n_rounds <= 600  # the disk is busy for over half of the rounds
+    while_slow = {number for number in disk.written if number <= 600}
+    numbers = session.comm.allgather(while_slow)
+    assert 300 < len(while_slow) * disk.n_rounds <= 600  # the disk is busy for over half of the rounds
     assert set.intersection(*numbers) == numbers[-1]
+    assert disk.written >= set(range(750, 800))
 
 
 @pytest.mark.mpi(min_size=1)

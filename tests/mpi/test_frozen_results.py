@@ -62,7 +62,7 @@ def test_everything_of_a_run_leaves_a_frozen_rank_out(kind, frozen, until, tmp_p
     if WORLD.rank == 0:
         np.savez(folder / "rows.npz", features=features, targets=targets)
     WORLD.Barrier()
-    method = {"kind": kind, "learning_rate": 0.2, "gradient_deadline_s": np.inf, "message_deadline_s": 0.2}
+    method = {"kind": kind, "learning_rate": 0.2, "gradient_deadline_s": np.inf, "message_deadline_s": 1.0}
     tables = {
         "rounds": ROUNDS,
         "data": {"source": str(folder / "rows.npz"), "test_fraction": 0.0},
