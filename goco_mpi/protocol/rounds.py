@@ -244,6 +244,7 @@ class RankRounds(Rounds):
                 break
             if exchange.is_behind(self.round):
                 # Other ranks would mix an old vector of this rank.
+                self.counts.jumped += exchange.newest_round - self.round
                 self.round = exchange.newest_round
                 # Its own vector is some rounds old, too. With ``reuse``, each step must have a gradient.
                 if self.worker.mixing.age_grows and not (gradients.reuses_last or self._is_over()):

@@ -313,7 +313,7 @@ def test_a_rank_far_behind_exchanges_during_its_gradient(
     assert run.waits_s == [0.0] * len(steps)
     n_blocks_before_first_step = run.log[: run.log.index("step")].count("compute")
     assert n_blocks_before_first_step == (9 if newest_round == 1 else 4)
-    assert rank.counts.jumped == 0  # rounds are only counted as skipped between two gradients
+    assert rank.counts.jumped == 4 - len(steps)
 
 
 @pytest.mark.parametrize(("age_grows", "mixed_in"), [(False, [2, 2, 3]), (True, [2, 2, 2, 3])])
@@ -328,8 +328,9 @@ def test_a_callback_gets_each_round_once(age_grows: bool, mixed_in: list[int]) -
         age_grows=age_grows,
         observers=[CallAfterRound(lambda round_, params: seen.append(round_))],
     )
-    run.go()
+    rank = run.go()
     assert [round_ for round_, _ in run.steps] == mixed_in
+    assert rank.counts.rounds + rank.counts.jumped == 4
     assert seen == [2, 3, 4]
 
 
