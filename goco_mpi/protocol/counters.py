@@ -24,7 +24,7 @@ class RunCounts:
     repeated : int
         Rounds in which an earlier gradient was used again (late_gradients = 'reuse').
     jumped : int
-        How far the rank's round is ahead of ``rounds``, as it has skipped rounds to catch up with the neighbours.
+        Rounds skipped to catch up with the neighbours, less those that ``rounds`` has counted more than once.
     compute_s, wait_s, wall_s : float
         Seconds spent on gradients, on waiting for neighbours, and in total.
     """

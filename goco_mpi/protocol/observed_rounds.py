@@ -285,7 +285,7 @@ class Rounds(ABC):
         self.last.mixed_s = self.clock()
         self.counts.wait_s += self.last.waited_s - self.last.sent_s
         self.counts.rounds += 1
-        self.counts.jumped += following - self.round - 1  # -1 in the middle of a gradient, after a jump
+        self.counts.jumped += following - self.round - 1  # a step in the middle of a gradient stays in its round
         self.round = following
 
 
