@@ -118,8 +118,8 @@ def test_after_a_wait_a_worker_jumps_to_the_newest_round():
     run = network([0.1, [0.41, 1.0], INF], Pacing("drop", INF, 0.27), n_rounds=8, graph=line).run()
     # Worker 0 waits for worker 1 once, until 0.37, and sends round t at 0.37 + t / 10. Worker 1 sends round 0 at 0.41
     # and waits for worker 2 until 0.68, when a vector of round 3 has arrived. It goes on there, then in round 5.
-    assert rounds_of(run, 1)[:2] == [0, 5]
-    assert run.ranks[1]["jumped"] == 2
+    assert rounds_of(run, 1) == [0, 5, 7, 7]
+    assert run.ranks[1]["jumped"] == 4  # rounds 1 to 4 and 6, less the second step in round 7
 
 
 def test_a_gradient_that_is_late_is_dropped_at_its_deadline():
