@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import math
+import mmap
 import os
 import subprocess
 import sys
@@ -222,11 +223,16 @@ def test_ranks_read_about_twice_the_bytes_of_bare_mpi4py(setup: Setup) -> None:
 
 
 def test_growth_is_the_peak_above_the_first_round_that_counts() -> None:
+    def touched(n_bytes: int) -> np.ndarray:
+        pages = np.frombuffer(mmap.mmap(-1, n_bytes))  # malloc could reuse memory of earlier tests
+        pages.fill(1.0)
+        return pages
+
     watch = Growth(first=2)
-    early = np.ones(8 << 20)  # 64 MiB before the first round that counts
+    early = touched(64 << 20)  # before the first round that counts
     watch(1, None)
     watch(2, None)
-    late = np.ones(8 << 20)  # 64 MiB: too large for memory that malloc has kept
+    late = touched(64 << 20)
     watch(3, None)
     del late
     watch(4, None)
