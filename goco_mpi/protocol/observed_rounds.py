@@ -44,6 +44,8 @@ class LastRound:
         rank did not wait, as in the middle of a gradient.
     pieces : sequence of int
         The shards that the rank has computed for an exact sum, as positions among those that it holds.
+    only_listened : bool
+        Whether a rank that was behind has mixed without sending, before its step in the same round.
     """
 
     round: int = 0
@@ -53,6 +55,7 @@ class LastRound:
     waited_s: float = 0.0
     mixed_s: float = 0.0
     pieces: Sequence[int] = ()
+    only_listened: bool = False
 
 
 class Rounds(ABC):

@@ -92,13 +92,11 @@ class CallAfterRound(Observer):
 
     def __init__(self, function: Callable[[int, NDArray[np.float64]], object]) -> None:
         self._function = function
-        self._round: int | None = None
 
     def after_round(self, rank: Rounds) -> None:
-        """Call the function, unless it has had this round: a slow rank may mix twice in the middle of a gradient."""
-        if rank.round == self._round:
+        """Call the function, but not for a step that only listens: the round's own step follows it."""
+        if rank.last.only_listened:
             return
-        self._round = rank.round
         try:
             rank.run_callback(self._function, rank.round, rank.params)
         except StopIteration:

@@ -286,7 +286,7 @@ class RankRounds(Rounds):
         """
         exchange, method, last = self.exchange, self.worker.method, self.last
         self._notify("before_send")
-        last.round, last.gradient = self.round, gradient
+        last.round, last.gradient, last.only_listened = self.round, gradient, not sends
         last.step_size = step_size = self.worker.step_size(self.round) * self.step_scale
         vector = None if gradient is None else gradient.gradient
         is_coming_back = self._comeback is not None and self._comeback.step(self.round)

@@ -317,8 +317,14 @@ def test_a_rank_far_behind_exchanges_during_its_gradient(
 
 
 @pytest.mark.parametrize(("age_grows", "mixed_in"), [(False, [2, 2, 3]), (True, [2, 2, 2, 3])])
-def test_a_callback_gets_each_round_once(age_grows: bool, mixed_in: list[int]) -> None:
-    seen: list[int] = []
+def test_a_callback_gets_each_round_once_with_its_newest_parameters(age_grows: bool, mixed_in: list[int]) -> None:
+    seen: list[tuple[int, float]] = []
+    newest: dict[int, float] = {}
+
+    class Newest(Observer):
+        def after_round(self, rank: RankRounds) -> None:
+            newest[rank.round] = rank.params[0]
+
     run = ScriptedRun(
         n_rounds=4,
         shard_s=[9, 1],
@@ -326,12 +332,12 @@ def test_a_callback_gets_each_round_once(age_grows: bool, mixed_in: list[int]) -
         n_neighbors=1,
         gossip_s=0.0,
         age_grows=age_grows,
-        observers=[CallAfterRound(lambda round_, params: seen.append(round_))],
+        observers=[Newest(), CallAfterRound(lambda round_, params: seen.append((round_, params[0])))],
     )
     rank = run.go()
     assert [round_ for round_, _ in run.steps] == mixed_in
     assert rank.counts.rounds + rank.counts.jumped == 4
-    assert seen == [2, 3, 4]
+    assert seen == [(round_, newest[round_]) for round_ in (2, 3, 4)]
 
 
 def test_after_a_wait_the_rank_continues_in_the_newest_round() -> None:
