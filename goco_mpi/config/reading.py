@@ -97,8 +97,9 @@ def default_method_of(path: str | Path, overrides: Sequence[str] = ()) -> tuple[
 def is_replaced_by_name(path: str | Path, overrides: Sequence[str] = ()) -> bool:
     """Return whether an experiment file would search for its penalty if it did not name the default method."""
     raw = _changed_tables(path, overrides)
-    searches = parse_config(raw).searches
-    return not searches and raw.get("method", {}).pop("kind", None) == EXACT and parse_config(raw).searches
+    if parse_config(raw).searches or raw.get("method", {}).pop("kind", None) != EXACT:
+        return False
+    return _kind(raw) == EXACT and parse_config(raw).searches  # another default method could refuse the keys
 
 
 def has_searched_l2(path: str | Path, overrides: Sequence[str] = ()) -> bool:

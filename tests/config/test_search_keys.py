@@ -15,7 +15,7 @@ from sklearn.datasets import dump_svmlight_file
 from goco_mpi import parse_config, train
 from goco_mpi.cli.main import main
 from goco_mpi.config.json_schema import json_schema
-from goco_mpi.config.reading import read_config, recorded_config
+from goco_mpi.config.reading import is_replaced_by_name, read_config, recorded_config
 from goco_mpi.config.schema import DataConfig, to_dict
 from goco_mpi.data.first_look import look_at
 from goco_mpi.record.run_directory import read_run
@@ -182,6 +182,17 @@ def test_check_describes_the_search_or_why_there_is_none(init, capsys):
     assert "l2 chosen on held-out training samples" in capsys.readouterr().out
     assert main(["check", "wide.toml", "--set", "rounds=5", "--set", "edition=2"]) == 0
     assert re.search(r"(?s)l2 = 0\.00\d.*model.search chooses no penalty", capsys.readouterr().out)
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(
+    "table", ["[topology]", '[placement]\nkind = "pairwise_balanced"', "[inject]\nmessage_loss = 0.0"]
+)
+def test_an_automatic_tolerance_goes_with_tables_that_suggest_gossip(tmp_path, table):
+    """The files of a sweep have all tables."""
+    path = tmp_path / "member.toml"
+    path.write_text(f'[data]\nsource = "diabetes"\n[method]\nkind = "lbfgs"\ntolerance = "auto"\n{table}\n')
+    assert not is_replaced_by_name(path)
 
 
 @pytest.mark.medium
