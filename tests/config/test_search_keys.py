@@ -195,6 +195,17 @@ def test_an_automatic_tolerance_goes_with_tables_that_suggest_gossip(tmp_path, t
     assert not is_replaced_by_name(path)
 
 
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("change", ["method.kind=goco", "topology.kind=ring", "method.learning_rate=0.1"])
+def test_an_automatic_tolerance_is_dropped_with_its_method(tmp_path, capsys, change):
+    path = tmp_path / "e.toml"
+    path.write_text('[data]\nsource = "diabetes"\n[method]\ntolerance = "auto"\n')
+    assert read_config(path, ["method.kind=lbfgs", "rounds=5"]).method.tolerance == "auto"
+    method = read_config(path, [change]).method
+    assert (method.kind, method.tolerance) == ("goco", None)
+    assert capsys.readouterr().err == "goco: not used with --set: method.tolerance.\n"
+
+
 @pytest.mark.medium
 @pytest.mark.parametrize("options", [[], ["--time"]])
 def test_simulation_has_the_default_penalty(init, capsys, options):
