@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from goco_mpi.config.reading import flat
+from goco_mpi.config.toml_text import inline
 from goco_mpi.errors import shell_word
 from goco_mpi.report.console import table_console
 from goco_mpi.simulate.planning.advice import Plan, describe, sentences
@@ -37,7 +38,11 @@ def print_plan(plan: Plan) -> None:
     for sentence in sentences(plan):
         console.print(sentence, soft_wrap=True, highlight=False)
     if plan.best is not None:
-        settings = " ".join(
-            f"--set {shell_word(f'{key}={value}')}" for key, value in flat(plan.best.settings()).items()
-        )
+        settings = " ".join(_set_option(key, value) for key, value in flat(plan.best.settings()).items())
         console.print(f"settings: {settings}", soft_wrap=True, highlight=False)
+
+
+def _set_option(key: str, value: object) -> str:
+    """Return the option that sets a key. Its value is TOML, but a word needs no quotes, and JSON lacks ``inf``."""
+    text = value if isinstance(value, str | float) else inline(value)
+    return f"--set {shell_word(f'{key}={text}')}"

@@ -1,6 +1,7 @@
 """Plans for three machines with known answers, and the content of a plan."""
 
 import json
+import shlex
 from unittest import mock
 
 import numpy as np
@@ -15,6 +16,7 @@ from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.run_directory import read_run, write_run
+from goco_mpi.report.plan_table import print_plan
 from goco_mpi.simulate.planning import candidates
 from goco_mpi.simulate.planning.advice import Candidate, Choice, Plan, describe, sentences, to_json
 from goco_mpi.simulate.planning.candidates import EQUAL_TIME_RATIO, Planner
@@ -260,6 +262,19 @@ def test_the_command_prints_settings_that_can_be_used(tmp_path, capsys):
     document = json.loads(capsys.readouterr().out)
     assert document["ranks"] == 4
     assert lay_out(config, 4).config.method.kind == document["verdict"] == "goco_exact"
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(
+    "options", [{"preconditioned": True}, {"decay_at": (100, 150), "decay_factor": 0.5}, {"learning_rate": 1e-5}]
+)
+def test_a_shell_and_the_reader_understand_the_printed_settings(tmp_path, capsys, options):
+    (tmp_path / "e.toml").write_text(EXPERIMENT)
+    best = Candidate(Choice("goco", 2, "ring"), options, 1.0, 10)
+    print_plan(Plan(4, GAP, [best], best, "code", best, best, best, 1, {0.1: 0.2}, 2.0, []))
+    settings = shlex.split(capsys.readouterr().out.splitlines()[-1])[2::2]
+    method = read_config(tmp_path / "e.toml", settings).method
+    assert {name: getattr(method, name) for name in options} == options
 
 
 @pytest.mark.parametrize(
