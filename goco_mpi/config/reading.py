@@ -273,7 +273,7 @@ def change_keys(raw: dict[str, Any], settings: Mapping[str, Any], where: str = "
         if name == "method.momentum" and _kind(raw) == "allreduce" and not _passes_momentum_on(raw, before):
             return True
         if name == "method.tolerance" and given[name] == AUTO:
-            return _kind(raw) != EXACT and options_class(raw) is not before
+            return before is method_class(EXACT).options and _kind(raw) != EXACT
         if name not in known:
             return name in known_before
         if "method.kind" in settings and not has_effect(name, given[name], _kind(raw), _edition(raw)):

@@ -12,7 +12,7 @@ import pytest
 
 from goco_mpi.cli.main import main
 from goco_mpi.config.layout import lay_out
-from goco_mpi.config.reading import parse_config
+from goco_mpi.config.reading import change_keys, parse_config
 from goco_mpi.config.schema import to_dict
 from goco_mpi.core.methods import method_class
 from goco_mpi.errors import InputError
@@ -48,6 +48,22 @@ class Halved(Descent):
 
     def send(self, state, gradient, step_size, round_, out):
         super().send(state, gradient, self.factor * step_size, round_, out)
+
+
+class WordOptions(GossipOptions, frozen=True):
+    tolerance: str = "none"
+
+
+class OtherWordOptions(WordOptions, frozen=True):
+    pass
+
+
+class Word(Descent):
+    options = WordOptions
+
+
+class OtherWord(Descent):
+    options = OtherWordOptions
 
 
 NOTHING = 3
@@ -140,3 +156,9 @@ def test_open_files_of_a_method_are_written_at_exit(tmp_path: Path) -> None:
     command = [Path(sys.executable).with_name("goco"), "run", "e.toml"]
     subprocess.run(command, cwd=tmp_path, env={**os.environ, "PYTHONPATH": str(tmp_path)}, check=True, timeout=120)
     assert (tmp_path / "log.txt").read_text() == "imported"
+
+
+def test_an_own_tolerance_called_auto_stays_when_the_method_changes(own):
+    tables = {"method": {"kind": f"{own}:Word", "tolerance": "auto"}}
+    assert change_keys(tables, {"method.kind": f"{own}:OtherWord"}) == []
+    assert parse_config(tables).method.tolerance == "auto"
