@@ -43,6 +43,6 @@ def print_plan(plan: Plan) -> None:
 
 
 def _set_option(key: str, value: object) -> str:
-    """Return the option that sets a key. Its value is TOML, but a word needs no quotes, and JSON lacks ``inf``."""
-    text = value if isinstance(value, str | float) else inline(value)
+    """Return the option that sets a key. Its value is TOML, or a word without quotes."""
+    text = value if isinstance(value, str) else inline(value)
     return f"--set {shell_word(f'{key}={text}')}"
