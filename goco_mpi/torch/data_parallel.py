@@ -20,6 +20,7 @@ from goco_mpi.torch.equal_state import copy_from_root, say
 from goco_mpi.torch.loop_hooks import untraced
 from goco_mpi.torch.parallel_steps import ParallelSteps
 from goco_mpi.torch.sampler import Sampler, SamplerProgress, compare_samplers, notice_of_hosts
+from goco_mpi.torch.state_parts import StateParts
 from goco_mpi.torch.training_state import TrainingState
 
 if TYPE_CHECKING:
@@ -107,7 +108,7 @@ class DataParallel:
         state = TrainingState(module, optimizer, followers)
         copy_from_root(self._session, state)
         halves = bfloat16 or all(one.dtype == torch.bfloat16 for one in module.parameters() if one.requires_grad)
-        self._means = PartialMeans(self._session, state, halves, out, force)
+        self._means = PartialMeans(self._session, StateParts(state), halves, out, force)
         self._steps = ParallelSteps(self._session, module, state, samplers, self._means)
         self._steps.waits = wait
         for other in _unfinished:

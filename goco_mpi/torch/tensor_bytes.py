@@ -6,7 +6,7 @@ import io
 import pickle
 import zlib
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 import numpy as np
@@ -15,6 +15,11 @@ from numpy.typing import NDArray
 
 N_SAMPLED = 512
 """Largest number of entries of a tensor in a fingerprint."""
+MIN_DIGEST_BYTES = 4096
+"""A smaller tensor is sent sooner than its digest is computed and compared."""
+
+Digest = tuple[str, tuple[int, ...], int, int]
+"""The type, the shape and two checksums of a tensor. One would confuse tensors too often when many are compared."""
 
 
 def is_dense(value: Any) -> bool:
@@ -32,12 +37,15 @@ def bytes_of(tensor: torch.Tensor) -> NDArray[np.uint8]:
     return np.from_dlpack(_flat_bytes(tensor).cpu()).view(np.uint8)  # after `numpy()` the tensor could never be resized
 
 
-def overwrite(tensor: torch.Tensor, content: NDArray[np.uint8]) -> bool:
-    """Write the result of `bytes_of` into a tensor; return whether that has changed it."""
-    if np.array_equal(bytes_of(tensor), content):
+def overwrite(tensor: torch.Tensor, content: NDArray[np.uint8], start: int = 0) -> bool:
+    """Write the result of `bytes_of`, or a slice of it, into a tensor; return whether that has changed it."""
+    flat = _flat_bytes(tensor.data)  # `data`, as a retained graph may use the tensor
+    source = torch.from_numpy(content if content.flags.writeable else content.copy()).to(flat.device)
+    if torch.equal(target := flat[start : start + len(source)], source):
         return False
-    source = torch.from_numpy(content if content.flags.writeable and content.ctypes.data % 16 == 0 else content.copy())
-    tensor.data.copy_(source.view(tensor.dtype).view(tensor.shape))  # `data`, as a retained graph may use the tensor
+    target.copy_(source)
+    if flat.data_ptr() != tensor.data_ptr():
+        tensor.data.copy_(flat.view(tensor.dtype).view(tensor.shape))
     return True
 
 
@@ -61,33 +69,47 @@ def fingerprint(tensors: Iterable[torch.Tensor], turn: int) -> int:
     return sum(checksum(torch.cat(parts)) for parts in samples.values())
 
 
+def digest(tensor: torch.Tensor) -> Digest:
+    """Return what identifies the content of a tensor."""
+    return str(tensor.dtype), tuple(tensor.shape), checksum(tensor), fingerprint([tensor], 0)
+
+
 class _Pickler(pickle.Pickler):
     """Writes tensors as their bytes. ``torch.save`` is slow with many small ones."""
+
+    known: Collection[Digest]
 
     def persistent_id(self, value: Any) -> Any:
         if type(value) is not torch.Tensor or not is_dense(value):
             return None
-        return bytearray(bytes_of(value)), value.dtype, tuple(value.shape), value.is_cpu
+        name = digest(value) if self.known and value.nbytes >= MIN_DIGEST_BYTES else None
+        content = name if name in self.known else bytearray(bytes_of(value))
+        return content, value.dtype, tuple(value.shape), value.is_cpu
 
 
 class _Unpickler(pickle.Unpickler):
     device: torch.device
+    known: Mapping[Digest, torch.Tensor]
 
     def persistent_load(self, saved: Any) -> torch.Tensor:
         content, dtype, shape, is_cpu = saved
         tensor = torch.empty(shape, dtype=dtype, device="cpu" if is_cpu else self.device)
+        if isinstance(content, tuple):
+            return tensor.copy_(self.known[content].detach())
         return tensor.copy_(torch.frombuffer(content, dtype=dtype).view(shape)) if content else tensor
 
 
-def dumps(value: Any) -> bytes:
-    """Return any value, which may contain tensors, as bytes."""
+def dumps(value: Any, known: Collection[Digest] = ()) -> bytes:
+    """Return any value, which may contain tensors, as bytes. Tensors that the reader has are only named."""
     file = io.BytesIO()
-    _Pickler(file, protocol=5).dump(value)
+    writer = _Pickler(file, protocol=5)
+    writer.known = known
+    writer.dump(value)
     return file.getvalue()
 
 
-def loads(content: bytes, device: torch.device) -> Any:
+def loads(content: bytes, device: torch.device, known: Mapping[Digest, torch.Tensor] | None = None) -> Any:
     """Return the value that another rank has passed to `dumps`. Tensors of its GPU go to ``device``."""
     reader = _Unpickler(io.BytesIO(content))
-    reader.device = device
+    reader.device, reader.known = device, known or {}
     return reader.load()

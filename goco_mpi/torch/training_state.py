@@ -1,25 +1,22 @@
-"""The state of a training loop as one vector, which a late rank receives from the others."""
+"""The state of a training loop, which is equal on all ranks."""
 
 from __future__ import annotations
 
 import zlib
 from collections import OrderedDict, deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from numbers import Number
 from typing import Any
 
 import numpy as np
 import torch
-from numpy.typing import NDArray
 
 from goco_mpi.torch import tensor_bytes
 from goco_mpi.torch.module_buffers import take_buffers
 from goco_mpi.torch.sampler import SamplerProgress
+from goco_mpi.torch.tensor_bytes import Digest
 from goco_mpi.torch.trained_parameters import TrainedParameters, parameters_of
-
-WORD = 8
-"""Bytes per entry of the vector. Each tensor starts at a multiple of two entries."""
 
 Key = tuple[int, int, str]
 """Names a tensor on all ranks: numbers of the optimizer (-1: none) and the parameter, and its key in the optimizer."""
@@ -42,9 +39,6 @@ class TensorForm:
 class TrainingState:
     """The *tensors* (parameters, and what optimizers keep) and the *settings* (all else that changes in a run).
 
-    It is a `goco_mpi.protocol.mean.state_transfer.LoopState`. The vector is only made when a rank needs it, and has the
-    bytes of the tensors, the settings, and the length of the settings.
-
     Parameters
     ----------
     module : torch.nn.Module
@@ -58,7 +52,7 @@ class TrainingState:
     followers : list of object
         Without the optimizers.
     changed : list of str
-        Names of the tensors that had other values before the last vector was taken over.
+        Names of the tensors that had other values before this rank last received the state.
     """
 
     def __init__(self, module: torch.nn.Module, optimizer: torch.optim.Optimizer, followers: Sequence[Any]) -> None:
@@ -94,23 +88,28 @@ class TrainingState:
         sizes = [[len(group["params"]) for group in one.param_groups] for one in self.trained.optimizers]
         return tensor_bytes.fingerprint(self.tensors().values(), turn) + zlib.crc32(repr(sizes).encode())
 
-    def settings(self, with_followers: bool = True) -> bytes:
-        """Return everything but the values of the tensors."""
+    def buffers_and_followers(self, with_followers: bool = True) -> tuple[dict[str, torch.Tensor], list[Any]]:
+        """Return the settings that can be large."""
+        buffers = {name: buffer.detach() for name, buffer in self._module.named_buffers()}
+        return buffers, [follower.state_dict() for follower in self.followers if with_followers]
+
+    def settings(self, with_followers: bool = True, known: Collection[Digest] = ()) -> bytes:
+        """Return everything but the values of the tensors. For ``known``, see `tensor_bytes.dumps`."""
         sizes = self.sizes()
         optimizers = [(self.trained.groups(one), list(_forms(one)), _named(one)) for one in self.trained.optimizers]
         trainable = [parameter.requires_grad for parameter in self.trained.parameters]
-        followers = [follower.state_dict() for follower in self.followers if with_followers]
-        buffers = {name: buffer.detach() for name, buffer in self._module.named_buffers()}
-        return tensor_bytes.dumps((sizes, optimizers, trainable, buffers, followers))
+        return tensor_bytes.dumps((sizes, optimizers, trainable, *self.buffers_and_followers(with_followers)), known)
 
-    def take_settings(self, content: bytes, keeps_epoch: bool) -> dict[Key, int]:
+    def take_settings(
+        self, content: bytes, keeps_epoch: bool, known: Mapping[Digest, torch.Tensor] | None = None
+    ) -> dict[Key, int]:
         """Take over the `settings` of another rank; return the number of bytes of each of its tensors.
 
         With ``keeps_epoch``, a rank in a later epoch keeps what its program has changed between the epochs, as it will
         not do so again: schedules by epoch, learning rates, unfrozen parameters and new groups.
         """
         sizes, optimizers, trainable, buffers, followers = tensor_bytes.loads(
-            content, self.trained.parameters[0].device
+            content, self.trained.parameters[0].device, known
         )
         pairs = list(zip(self.followers, followers, strict=False))
         is_ahead = keeps_epoch and any(isinstance(own, SamplerProgress) and own.is_ahead_of(its) for own, its in pairs)
@@ -137,54 +136,11 @@ class TrainingState:
                 follower.load_state_dict(state)
         return dict(sizes)
 
-    @property
-    def n_equal(self) -> int:
-        """Number of entries with the bytes of the tensors."""
-        return sum(_room(tensor.nbytes) for tensor in self.tensors().values()) // WORD
-
-    def __len__(self) -> int:
-        return self.n_equal + len(self._end()) // WORD
-
-    def __getitem__(self, part: slice) -> NDArray[Any]:
-        """Return a part of the vector, as a new array."""
-        pieces, size = list(self.tensors().values()), self.n_equal
-        if part.stop is None or part.stop > size:
-            pieces.append(self._end())
-            size += len(pieces[-1]) // WORD
-        start, stop, _ = part.indices(size)
-        found, place = np.zeros((stop - start) * WORD, np.uint8), -start * WORD
-        for piece in pieces:
-            first, last = max(place, 0), min(place + piece.nbytes, len(found))
-            if first < last:
-                found[first:last] = tensor_bytes.bytes_of(piece)[first - place : last - place]
-            place += _room(piece.nbytes)
-        return found.view(np.float64)
-
-    def __setitem__(self, part: slice, values: NDArray[Any]) -> None:
-        """Take over the state that the vector ``values`` stands for."""
-        content = values.view(np.uint8)
-        n_bytes = int.from_bytes(content[-WORD:].tobytes())
-        sizes = self.take_settings(content[-WORD - n_bytes : -WORD].tobytes(), keeps_epoch=True)
-        tensors, place, self.changed = self.tensors(), 0, []
-        for key, size in sizes.items():
-            if key in tensors and tensor_bytes.overwrite(tensors[key], content[place : place + size]):
-                self.changed.append(self.name_of(key))
-            place += _room(size)
-
-    def _end(self) -> torch.Tensor:
-        content = self.settings()
-        end = bytearray(-len(content) % WORD) + content + len(content).to_bytes(WORD)
-        return torch.frombuffer(end, dtype=torch.uint8)
-
 
 def _lead(follower: Any, state: Any) -> int:
     """Return how many more steps a schedule has made than that of another rank; 0 for other followers."""
     is_schedule = isinstance(follower, torch.optim.lr_scheduler.LRScheduler) and "last_epoch" in state
     return int(follower.last_epoch - state["last_epoch"]) if is_schedule else 0
-
-
-def _room(n_bytes: int) -> int:
-    return n_bytes + -n_bytes % (2 * WORD)
 
 
 def _forms(optimizer: torch.optim.Optimizer) -> Iterator[dict[str, Any]]:

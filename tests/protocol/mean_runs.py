@@ -33,6 +33,8 @@ class MeanRun:
         The steps that wait longer than usual, by the number of steps before them.
     leaves : dict of int to int
         The ranks that leave the loop early, with their last step.
+    n_more : int
+        Further entries of the state, which never change.
 
     Attributes
     ----------
@@ -44,12 +46,13 @@ class MeanRun:
 
     RETURN_STEPS = 7
 
-    def __init__(self, schedule, n_steps, waiting=None, leaves=None):
+    def __init__(self, schedule, n_steps, waiting=None, leaves=None, n_more=0):
         self.network, self.n_steps = Network(schedule), n_steps
         self.waiting, self.leaves = waiting or {}, leaves or {}
         ranks = range(schedule.n_ranks)
-        self.states = [np.zeros(len(ranks)) for _ in ranks]
-        self.means = [PartialMean(rank, len(ranks), self.states[rank], self.network.clock) for rank in ranks]
+        wholes = [np.zeros(len(ranks) + n_more) for _ in ranks]
+        self.states = [whole[: len(ranks)] for whole in wholes]
+        self.means = [PartialMean(rank, len(ranks), wholes[rank], self.network.clock) for rank in ranks]
         self.transports = [Broadcast(self.network, mean, describe) for mean in self.means]
         self.steps, self.n_computed, self.error = defaultdict(dict), [0] * len(ranks), None
         self._absent = {}

@@ -32,8 +32,9 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
             n_numbers = int(
                 rng.choice([session.size, 1000, 10_000, 600_000], p=[0.4, 0.3, 0.2, 0.1])
             )  # the last ones take several messages
-            state, n_computed = np.zeros(session.size), 0
-            with partial_mean(state, comm=session.comm.plain) as means:
+            whole, n_computed = np.zeros(n_numbers), 0  # a long one takes more than a step to send
+            state = whole[: session.size]
+            with partial_mean(whole, comm=session.comm.plain) as means:
                 while means.step < n_steps:
                     time.sleep(GRADIENT_S * slowness[2 * means.step // n_steps, session.rank])
                     n_computed += 1

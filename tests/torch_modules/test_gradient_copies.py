@@ -12,8 +12,6 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 
 from goco_mpi.protocol.mean.bfloat16 import pack, unpack  # noqa: E402
 from goco_mpi.torch.gradient_copies import GradientCopies  # noqa: E402
-from goco_mpi.torch.sampler import Sampler, SamplerProgress  # noqa: E402
-from goco_mpi.torch.training_state import TrainingState  # noqa: E402
 
 
 class LateCopies:
@@ -69,57 +67,6 @@ def test_a_parameter_without_a_gradient_counts_as_zero() -> None:
     copies.add(trained[1])
     copies.add_rest()
     assert copies.vector.tolist() == [2.0] * 3 + [0.0] * 2
-
-
-@pytest.mark.parametrize("dtype", ["float32", "float64", "bfloat16"])
-@pytest.mark.parametrize("kind", ["AdamW", "SGD", "NAdam"])
-def test_a_rank_without_steps_takes_over_the_state(kind: str, dtype: str) -> None:
-    def loop(n_steps: int) -> tuple[Any, Any, Any, TrainingState]:
-        module = torch.nn.Linear(3, 2).to(getattr(torch, dtype))
-        options = {"momentum": 0.9} if kind == "SGD" else {}
-        optimizer = getattr(torch.optim, kind)(module.parameters(), lr=0.1, **options)
-        scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 2, 0.5)
-        for _ in range(n_steps):
-            module(torch.ones(1, 3, dtype=getattr(torch, dtype))).sum().backward()
-            optimizer.step()
-            scheduler.step()
-        return module, optimizer, scheduler, TrainingState(module, optimizer, [scheduler])
-
-    trained, late = loop(5), loop(0)
-    state, size = trained[-1], len(trained[-1])
-    parts = [state[size * place // 3 : size * (place + 1) // 3] for place in range(3)]  # one from each donor
-    late[-1][0:size] = np.concatenate(parts)
-    for one, other in zip(trained[0].parameters(), late[0].parameters(), strict=True):
-        assert torch.equal(one, other)
-        kept, taken = trained[1].state[one], late[1].state[other]
-        assert kept.keys() == taken.keys()
-        assert all(torch.equal(torch.as_tensor(kept[name]), torch.as_tensor(taken[name])) for name in kept)
-    assert trained[2].state_dict() == late[2].state_dict()
-    assert trained[1].param_groups[0]["lr"] == late[1].param_groups[0]["lr"] == pytest.approx(0.025)
-
-
-@pytest.mark.parametrize("epochs", [(1, 2), (2, 1)])
-def test_a_late_rank_continues_with_the_later_epoch(epochs):
-    """With prefetching, ranks end an epoch at different steps. The first one is then late, as it starts its workers."""
-
-    def loop(last_epoch):
-        module, sampler = torch.nn.Linear(3, 2).requires_grad_(False), Sampler(range(10))
-        optimizer = torch.optim.SGD([module.bias], 1.0)
-        schedule = torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5)
-        for epoch in sampler.epochs(9):
-            if epoch == 2:
-                optimizer.add_param_group({"params": module.weight.requires_grad_(True)})
-            if epoch == last_epoch:
-                break
-            optimizer.step()
-            schedule.step()
-        return module, sampler, schedule, TrainingState(module, optimizer, [schedule, SamplerProgress(sampler)])
-
-    (module, sampler, schedule, state), donor = map(loop, epochs)
-    state[:] = donor[-1][:]
-    assert torch.equal(module.weight, donor[0].weight)
-    assert (sampler.epoch, schedule.last_epoch, module.weight.requires_grad) == (2, 2, True)
-    assert [group["lr"] for group in schedule.optimizer.param_groups] == [0.25, 1.0]
 
 
 @pytest.mark.parametrize(

@@ -13,9 +13,10 @@ A rank that has the whole mean *holds* the step, and confirms that to the other 
 quorum holds it. Each later order has the report of one of these ranks, which passes the mean on if no member has
 ended the step. So a step that has ended for one rank is never repeated with other gradients.
 
-A late rank reports when its gradient is finished, and is a member of the next order. The others send it the state that
-it lacks. Its gradient counts there, as any other. If it was counted before, in a step whose end the rank did not see,
-it does not count again: with each version of the state goes a list of the steps in which each rank was last counted.
+A late rank reports when its gradient is finished, and is a member of the next order. It tells the others what it has,
+and they send it the rest of the state and wait for its confirmation. Its gradient counts there, as any other. If it was
+counted before, in a step whose end the rank did not see, it does not count again: with each version of the state goes a
+list of the steps in which each rank was last counted.
 """
 
 from __future__ import annotations
@@ -32,11 +33,11 @@ from numpy.typing import NDArray
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.counters import ExchangeCounts
-from goco_mpi.protocol.mean.state_transfer import State, part_of, take_over
+from goco_mpi.protocol.mean.state_transfer import LoopState, State, VectorState
 from goco_mpi.protocol.mean.step_agreement import StepAgreement
 from goco_mpi.protocol.mean.step_orders import STEPS, Kind, Order, Waiting
 from goco_mpi.protocol.mean.step_sum import Gradient, MeanRoom, StepSum
-from goco_mpi.protocol.mean.step_times import StepTimes
+from goco_mpi.protocol.mean.step_times import TRANSFERS, StepTimes
 
 Vector = NDArray[Any]
 Actions = Generator[Wait, None, bool]
@@ -121,7 +122,8 @@ class PartialMean:
     """
 
     def __init__(self, rank: int, n_ranks: int, state: State, clock: Callable[[], float], halves: bool = False) -> None:
-        self._rank, self._n_ranks, self._state, self._clock, self._halves = rank, n_ranks, state, clock, halves
+        self._rank, self._n_ranks, self._clock, self._halves = rank, n_ranks, clock, halves
+        self._state: LoopState = VectorState(state) if isinstance(state, np.ndarray) else state
         self._counted = (0,) * n_ranks
         self._own_order = 0  # its number
         self._times, self._room = StepTimes(), MeanRoom()
@@ -130,6 +132,7 @@ class PartialMean:
         self._lacks_mean = False  # of a step that may have ended for other ranks
         self._early: defaultdict[int, list[Message]] = defaultdict(list)  # for steps not begun here
         self._states: defaultdict[int, dict[int, Vector]] = defaultdict(dict)
+        self._inventories: defaultdict[int, dict[int, Vector]] = defaultdict(dict)  # by version and sender
         self._wait = Wait()
         self.version = self.step = 0
         self.members: tuple[int, ...] = ()
@@ -208,18 +211,24 @@ class PartialMean:
         seconds, attempts = self._clock() - self._agreement.left_s, set[int]()
         if not is_step and math.isfinite(self._times.gradient_s):
             seconds = self._times.gradient_s
+        self._times.observe_own(seconds)
         while not self.finished:
             if self._stands:
                 order = self._agreement.continue_order(self.version, self.step, self._counted)
             else:
-                order = yield from self._ask(seconds, len(gradient))
+                order = yield from self._ask(self._times.next_gradient_s(seconds), len(gradient))
             # A step that stopped for this rank may have ended for others, with this gradient.
             is_new = order.counted[self._rank] not in attempts
             if order.finishing:
                 yield from self._end(order)
-            elif (yield from self._take_part(order, gradient, is_new, seconds, note(), review)):
-                self.step = order.step + is_step
-                return True
+            else:
+                began_s = self._clock()
+                has_ended = yield from self._take_part(order, gradient, is_new, seconds, note(), review)
+                if order.behind:
+                    self._times.observe_transfer(self._clock() - began_s, has_ended)
+                if has_ended:
+                    self.step = order.step + is_step
+                    return True
             if is_new:
                 attempts.add(order.version)
             self._agreement.give_up_order()
@@ -243,11 +252,13 @@ class PartialMean:
         kind, version, number, value, *_ = message
         if sender in self.failed:
             return
-        if kind not in (Kind.PART, Kind.SUM, Kind.HELD, Kind.STATE):
+        if kind not in (Kind.PART, Kind.SUM, Kind.HELD, Kind.STATE, Kind.INVENTORY):
             self._agreement.take_in(sender, Kind(kind), number, value)
         elif version > self.version and value is not None:
             if kind == Kind.STATE:
                 self._states[version][number] = value
+            elif kind == Kind.INVENTORY:
+                self._inventories[version][sender] = value
             elif self._sum is not None and self._sum.version == version:
                 self._sum.receive(message)
             else:
@@ -277,6 +288,7 @@ class PartialMean:
     def _ask(self, seconds: float, n_numbers: int, finishing: bool = False) -> Generator[Wait, None, Order]:
         """Wait for a new order."""
         self._sum = None  # so that no step ends for others after this rank has given it up
+        self._times.state_bytes = self._state.nbytes
         held = 0 if self._held is None else self._held[0].version
         return self._agreement.ask(
             self.version, self.step, self._counted, seconds, finishing, self._waiting, n_numbers, held, self._lacks_mean
@@ -297,26 +309,36 @@ class PartialMean:
     # --- one step ---
 
     def _begin_order(self, order: Order) -> list[int]:
-        """Send this rank's part of the state to the members that lack it; return the members that have the state."""
+        """Return the members that have the state. If this rank lacks it, tell them what they may leave out."""
         self._own_order = order.version // STEPS
         self._forget_old()
         donors = [rank for rank in order.members if rank not in order.behind]
-        if order.behind and self._rank in donors:
-            place = donors.index(self._rank)
-            message = Message(Kind.STATE, order.version, place, part_of(self._state, place, len(donors)))
-            for rank in set(order.behind) - self.failed:
-                self.outboxes[rank].append(message)
+        if self._rank in order.behind and (inventory := self._state.inventory()) is not None:
+            self._send(donors, Message(Kind.INVENTORY, order.version, 0, inventory))
         return donors
 
+    def _donate(self, order: Order, donors: Sequence[int]) -> None:
+        """Send this rank's part of the state to the members that lack it, if it has the state."""
+        if order.behind and self._rank in donors:
+            place, inventories = donors.index(self._rank), self._inventories.pop(order.version, {})
+            part = self._state.part(place, len(donors), [inventories.get(rank) for rank in order.behind])
+            part.flags.writeable = False  # the transport then makes no copy
+            self._send(order.behind, Message(Kind.STATE, order.version, place, part))
+
+    def _send(self, ranks: Iterable[int], message: Message) -> None:
+        for rank in set(ranks) - self.failed:
+            self.outboxes[rank].append(message)
+
     def _end(self, order: Order) -> Generator[Wait, None, None]:
-        """Finish, unless the final state does not arrive. A `LoopState` stays as it is, with its version."""
-        if isinstance(self._state, np.ndarray):
+        """Finish, unless the final state does not arrive. Only a vector is sent; other states keep their version."""
+        if isinstance(self._state, VectorState):
             self._times.begin_step()
             donors = self._begin_order(order)
+            self._donate(order, donors)
             if self._rank in order.behind and not (yield from self._catch_up(order, donors)):
                 return
             self.version = order.version
-            self._final = self._state.copy()  # the caller may change its state before a late rank asks for it
+            self._final = self._state.part(0, 1, [])  # the caller may change its state before a late rank asks for it
         self.step, self.members, self.leader = order.step, order.members, min(order.regulars or order.members)
         self.finished = True
         self._agreement.finish(self._let_finish)
@@ -340,7 +362,7 @@ class PartialMean:
             step_sum.pass_on(self._held[0], seconds, self._held[1].encoded())
         else:
             step_sum.finish(gradient, seconds, False, b"")
-        margin_s = self._times.begin_step()
+        margin_s = self._times.begin_step() + (self._times.transfer_limit_s if order.behind else 0.0)
         if not (yield from self._add_up(step_sum, order, margin_s)):
             return False
         if self._is_given_up(order):
@@ -351,11 +373,12 @@ class PartialMean:
                 self.version = order.version
             self._times.end_step()
             return False
+        self._donate(order, donors)  # an inventory has arrived before its sender's gradient
         if is_behind and not (yield from self._catch_up(order, donors)):
             return False
         outcome = StepOutcome.of(order, step_sum)
         self._lacks_mean = False
-        is_confirmed = yield from self._confirm(step_sum, order, donors, margin_s)
+        is_confirmed = yield from self._confirm(step_sum, order, margin_s)
         # Ending a step that was averaged without this rank would lose its gradient. The members of that step end it.
         averaging = outcome.notes.keys() & set(order.members)
         if not is_confirmed or (is_new and averaging and self._rank not in averaging):
@@ -383,21 +406,19 @@ class PartialMean:
             self._times.observe_exchange(max(self._clock() - now - waited_s, 0.0))
         return True
 
-    def _confirm(self, step_sum: StepSum, order: Order, donors: Sequence[int], margin_s: float) -> Actions:
+    def _confirm(self, step_sum: StepSum, order: Order, margin_s: float) -> Actions:
         """Confirm that this rank holds a step; return whether a quorum does.
 
-        Members that first need the state only confirm if there is no quorum without them. A rank waits a little for
-        all confirmations, as their senders cannot go on until it has taken them.
+        A rank waits a little for all confirmations, as their senders cannot go on until it has taken them, and as the
+        state only moves while its donors look for messages.
         """
         now, quorum = self._clock(), self._agreement.quorum
-        voters = donors if quorum.is_met_by(donors) else order.members
-        if self._rank in voters:
-            step_sum.confirm()
+        step_sum.confirm()
 
         def lacking() -> list[int]:
-            return [rank for rank in voters if rank not in step_sum.holders]
+            return [rank for rank in order.members if rank not in step_sum.holders]
 
-        deadline_s = now + margin_s + (self._catch_up_s() if len(voters) > len(donors) else 0.0)
+        deadline_s = now + margin_s
         yield from self._until(lacking, order, order.members, deadline_s)
         if not quorum.is_met_by(step_sum.holders):
             yield from self._wait_for(lacking, order, deadline_s, now)
@@ -433,7 +454,7 @@ class PartialMean:
 
         if not (yield from self._until(lacking, order, donors, limit_s)):
             return False
-        take_over(self._state, parts)
+        self._state.take_over([parts.pop(place) for place in range(len(donors))])
         self.version, self.step, self._counted = order.base, order.step, order.counted
         self.n_catch_ups += 1
         return True
@@ -441,7 +462,7 @@ class PartialMean:
     def _catch_up_s(self) -> float:
         """Return the time in which a member must receive the state."""
         gradient_s = self._times.gradient_s if math.isfinite(self._times.gradient_s) else 1.0
-        return self._times.slack_s() + 5.0 * self._times.patience * gradient_s
+        return self._times.slack_s() + max(TRANSFERS * self._times.patience * gradient_s, self._times.transfer_limit_s)
 
     def _sum_of(self, version: int, members: tuple[int, ...], n_numbers: int, dtype: np.dtype[Any]) -> StepSum:
         """Return the sum of a step, which is begun if it is another one than before."""
@@ -479,7 +500,7 @@ class PartialMean:
 
     def _forget_old(self) -> None:
         """Drop the messages of steps before the last one, also those that a late rank has not taken."""
-        for early in (self._early, self._states):
+        for early in (self._early, self._states, self._inventories):
             for old in [version for version in early if version <= self.version]:
                 del early[old]
         for outbox in self.outboxes.values():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 import numpy as np
@@ -11,37 +12,42 @@ Vector = NDArray[Any]
 
 
 class LoopState(Protocol):
-    """A state that looks like a vector, and whose slices are new arrays.
+    """The state of a loop, which a late rank takes over in parts.
 
-    Its end may differ between ranks. At the end of the steps its owner makes it equal on all ranks.
+    At the end of the steps its owner makes it equal on all ranks.
     """
 
     @property
-    def n_equal(self) -> int:
-        """Number of first entries that are the same on all ranks with the same version."""
+    def nbytes(self) -> int:
+        """Number of bytes that would take about as long to send as a transfer of this state takes."""
 
-    def __getitem__(self, part: slice, /) -> Vector: ...
+    def inventory(self) -> Vector | None:
+        """Return a description of what this rank has and may keep; None if it needs everything."""
 
-    def __setitem__(self, part: slice, values: Vector, /) -> None: ...
+    def part(self, place: int, n_donors: int, inventories: Sequence[Vector | None]) -> Vector:
+        """Return the part that one of several ranks sends, as a new array. It lacks what all inventories have."""
+
+    def take_over(self, parts: list[Vector]) -> None:
+        """Overwrite the state with the parts of all donors. It must not have changed since its `inventory`."""
 
 
 State = Vector | LoopState
 
 
-def part_of(state: State, place: int, n_donors: int) -> Vector:
-    """Return a copy of the part that one of several ranks sends. The last one also sends the end that may differ."""
-    size = len(state) if isinstance(state, np.ndarray) else state.n_equal
-    part = state[size * place // n_donors : size * (place + 1) // n_donors if place + 1 < n_donors else None]
-    part = part.copy() if isinstance(state, np.ndarray) else part
-    part.flags.writeable = False  # the transport then makes no copy
-    return part
+class VectorState:
+    """A vector as a `LoopState`. All of its entries are sent."""
 
+    def __init__(self, vector: Vector) -> None:
+        self._vector, self.nbytes = vector, vector.nbytes
 
-def take_over(state: State, parts: dict[int, Vector]) -> None:
-    """Overwrite a state with the parts of all donors, which are freed one by one."""
-    whole, end = np.empty(sum(map(len, parts.values())), parts[0].dtype), 0
-    for place in range(len(parts)):
-        part = parts.pop(place)
-        whole[end : end + len(part)] = part
-        end += len(part)
-    state[:] = whole
+    def inventory(self) -> None:
+        """Return None, as any entry may have changed."""
+
+    def part(self, place: int, n_donors: int, inventories: Sequence[Vector | None]) -> Vector:
+        """Return a copy of a slice."""
+        size = len(self._vector)
+        return self._vector[size * place // n_donors : size * (place + 1) // n_donors].copy()
+
+    def take_over(self, parts: list[Vector]) -> None:
+        """Overwrite the vector with the slices."""
+        np.concatenate(parts, out=self._vector)

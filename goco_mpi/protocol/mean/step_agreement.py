@@ -342,7 +342,7 @@ class StepAgreement:
     def _was_in_time(self, seconds: float) -> bool:
         """Return whether the failed ranks had no reason to leave out this one, whose gradient took ``seconds``."""
         usual_s = self._times.gradient_s if math.isfinite(self._times.gradient_s) else seconds
-        limit_s = usual_s + self._times.slack_s(usual_s)
+        limit_s = usual_s + self._times.least_slack_s(usual_s)
         is_recent = self._failure_s <= self._left_s + limit_s + NOTICE_S
         return self._rank in self.regulars and seconds <= limit_s and is_recent
 

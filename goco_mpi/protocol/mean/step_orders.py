@@ -34,6 +34,8 @@ class Kind(IntEnum):
     """Answers a message of an older term."""
     HELD = 6
     """Confirms that the sender has the whole mean of a step, and the state before it."""
+    INVENTORY = 7
+    """Tells the ranks that send the state what they may leave out."""
 
 
 class Waiting(IntEnum):
@@ -72,7 +74,7 @@ class Report(_Encodable, frozen=True):
     version, step : int
         Those of its state.
     seconds : float
-        Time of its gradient.
+        Expected time of its next gradient.
     finishing : bool
         Whether it has no more gradients.
     counted : tuple of int
