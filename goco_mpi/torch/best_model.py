@@ -4,22 +4,44 @@ from __future__ import annotations
 
 import copy
 import math
-from typing import TYPE_CHECKING, Any
+from collections.abc import Collection, Mapping
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import torch
 
 from goco_mpi.errors import RunError
 from goco_mpi.torch import tensor_bytes
+from goco_mpi.torch.equal_state import say
+from goco_mpi.torch.module_buffers import STATISTICS
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
 
 
+TOLERANCE = 1e-3
+"""Relative difference between the losses of two ranks that rounding may explain."""
+OTHER_LOSSES = (
+    "the ranks gave BestModel losses from {low:.4g} to {high:.4g} in epoch {epoch}, and it keeps the lowest. If each "
+    "rank validates on its own part of the data, that is the luckiest part. Give all ranks the same data, or pass the "
+    "mean of their losses."
+)
+OWN_STATISTICS = " A small difference is harmless, as each rank has its own statistics of BatchNorm."
+
+
+class BestNote(NamedTuple):
+    """A rank's best loss and its epoch, and the epoch and loss of an `update` since its last step."""
+
+    loss: float
+    epoch: int
+    given: tuple[int, float] | None
+
+
 class BestModel:
     """A copy of the state with which a module had its lowest validation loss.
 
-    Pass it to `DataParallel`, so that a late rank receives it, and call `update` on every rank. Their losses can
-    differ, as with BatchNorm. All learn the lowest one in the next step, and get its model in `DataParallel.finish`.
+    Pass it to `DataParallel`, so that a late rank receives it, and call `update` on every rank with the loss of the
+    same data. If the losses differ, a notice says so. All ranks learn the lowest one in the next step, and get its
+    model in `DataParallel.finish`.
 
     Parameters
     ----------
@@ -37,9 +59,12 @@ class BestModel:
         self._module = module
         self.loss, self.epoch = math.inf, -1
         self._kept: dict[str, Any] = {"loss": self.loss, "epoch": self.epoch, "module": None}
+        self._given: tuple[int, float] | None = None
+        self._has_differed = False
 
     def update(self, loss: float | torch.Tensor, epoch: int) -> None:
         """Copy the state of the module if this loss is the lowest. Pass a score with a minus sign."""
+        self._given = int(epoch), float(loss)
         self.load_state_dict({"loss": float(loss), "epoch": int(epoch), "module": self._module.state_dict()})
 
     def restore(self) -> None:
@@ -65,12 +90,35 @@ class BestModel:
             self.loss, self.epoch = min((self.loss, self.epoch), (state["loss"], state["epoch"]))
 
 
-def share_best(session: Session, best: BestModel) -> None:
-    """Give all ranks the best model that one of them has. Collective."""
+def note_of(best: BestModel) -> BestNote:
+    """Return what this rank sends with its gradient."""
+    return BestNote(best.loss, best.epoch, best._given)
+
+
+def read_notes(best: BestModel, notes: Mapping[int, BestNote], current: Collection[int], rank: int) -> None:
+    """Take the lowest loss of all notes. Say once if the ``current`` ranks, which have the same model, gave others."""
+    best.loss, best.epoch = min([(best.loss, best.epoch), *((note.loss, note.epoch) for note in notes.values())])
+    best._given = None
+    given = [one for other in current if (one := notes[other].given) is not None and math.isfinite(one[1])]
+    if best._has_differed or not given:
+        return
+    epoch = max(given)[0]
+    losses = [loss for its_epoch, loss in given if its_epoch == epoch]
+    best._has_differed = not math.isclose(min(losses), max(losses), rel_tol=TOLERANCE)
+    if best._has_differed and rank == min(current):
+        has_statistics = any(name.endswith(STATISTICS) for name, _ in best._module.named_buffers())
+        say(OTHER_LOSSES.format(low=min(losses), high=max(losses), epoch=epoch) + OWN_STATISTICS * has_statistics)
+
+
+def share_best(session: Session, best: BestModel, version: int) -> None:
+    """Give all ranks the best model that one of them has; ``version`` is that of this rank's last step. Collective."""
     from goco_mpi.mpi.large_messages import broadcast
 
     session.barrier()  # which does not use the core
     comm = session.comm
+    versions, notes = zip(*comm.allgather((version, note_of(best))), strict=True)
+    current = [rank for rank, its in enumerate(versions) if its == max(versions)]
+    read_notes(best, dict(enumerate(notes)), current, comm.Get_rank())
     best.loss, best.epoch, source = min(comm.allgather((best._kept["loss"], best._kept["epoch"], comm.Get_rank())))
     content = broadcast(comm, tensor_bytes.dumps(best._kept) if comm.Get_rank() == source else None, source)
     best._kept = tensor_bytes.loads(content, torch.device("cpu"))

@@ -13,7 +13,7 @@ import torch
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.protocol.mean.step_orders import Waiting
 from goco_mpi.torch import assigned_gradients, loop_pattern, step_notes, tensor_bytes
-from goco_mpi.torch.best_model import BestModel, share_best
+from goco_mpi.torch.best_model import BestModel, note_of, read_notes, share_best
 from goco_mpi.torch.common_settings import CommonSettings
 from goco_mpi.torch.equal_state import make_equal, say, say_repaired
 from goco_mpi.torch.logged_means import LoggedMeans
@@ -189,7 +189,8 @@ class ParallelSteps:
             now = note._replace(included=self._gradients.included)  # which `_review` may change
             if has_batch and self.means.n_catch_ups > n_catch_ups:  # in an attempt that has not ended
                 fingerprint = self._state.fingerprint(self.means.step)
-                now = now._replace(fingerprint=fingerprint, settings=self._settings.own(), buffers=b"")
+                best = [one._replace(given=None) for one in note.best]  # that loss is of an older model
+                now = now._replace(fingerprint=fingerprint, settings=self._settings.own(), buffers=b"", best=best)
             return pickle.dumps(now)
 
         if not self.means.average_with_note(self._gradients, encoded, self._review):
@@ -216,7 +217,7 @@ class ParallelSteps:
             buffers=tensor_bytes.dumps(buffers) if buffers else b"",
             values=self.logged.values(),
             samples=[sampler.take_report() for sampler in self._samplers],
-            best=[(one.loss, one.epoch) for one in self._best],
+            best=[note_of(one) for one in self._best],
         )
 
     def _review(self, encoded: Mapping[int, bytes]) -> list[int] | None:
@@ -244,7 +245,7 @@ class ParallelSteps:
             for rank in self._protocol.counted:
                 sampler.count(rank, notes[rank].samples[number])
         for number, best in enumerate(self._best):
-            best.loss, best.epoch = min([(best.loss, best.epoch), *(note.best[number] for note in notes.values())])
+            read_notes(best, {rank: note.best[number] for rank, note in notes.items()}, current, self._session.rank)
         for rank, note in current.items():
             if note.buffers and rank != self._session.rank:
                 take_buffers(self._module, tensor_bytes.loads(note.buffers, self._trained.parameters[0].device))
@@ -336,7 +337,7 @@ class ParallelSteps:
         if self._any_went_on:  # undo what these ranks have changed since
             self.means.together(lambda: make_equal(self._session, self._state, (not went_on,)))
         for best in self._best:
-            self.means.together(partial(share_best, self._session, best))
+            self.means.together(partial(share_best, self._session, best, self._protocol.version))
         self.n_void = 0
         for sampler in self._samplers:
             sampler.detach()

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from goco_mpi.torch.best_model import BestNote
 from goco_mpi.torch.common_settings import Settings
 from goco_mpi.torch.loop_pattern import Turn
 from goco_mpi.torch.sampler import SamplerReport
@@ -32,8 +33,8 @@ class StepNote(NamedTuple):
         Numbers for `DataParallel.mean`.
     samples : list of SamplerReport
         One for each sampler.
-    best : list of (float, int)
-        The loss and the epoch of each `BestModel`.
+    best : list of BestNote
+        One for each `BestModel`.
     """
 
     fingerprint: int | None
@@ -45,7 +46,7 @@ class StepNote(NamedTuple):
     buffers: bytes
     values: list[float]
     samples: list[SamplerReport]
-    best: list[tuple[float, int]]
+    best: list[BestNote]
 
 
 def decode(notes: Mapping[int, bytes]) -> dict[int, StepNote]:

@@ -11,7 +11,8 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 from goco_mpi.errors import RunError  # noqa: E402
 from goco_mpi.torch import BestModel, DataParallel  # noqa: E402
 
-LOOP = re.search(r"# loop\.py\n(.*?)```", (Path(__file__).parents[2] / "docs/torch.md").read_text(), re.DOTALL)[1]
+MANUAL = (Path(__file__).parents[2] / "docs/torch.md").read_text()
+LOOP = re.search(r"# loop\.py\n(.*?)```", MANUAL, re.DOTALL)[1]
 
 
 def test_only_a_lower_loss_replaces_the_model():
@@ -72,3 +73,59 @@ def test_ranks_with_other_losses_end_with_the_best_of_all(session):
     parallel.finish()
     best.restore()
     assert (known, best.loss, model.running_mean.item()) == ([-1, 0, 1], 1.0, 21.0)
+
+
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(
+    ("last_losses", "said"),
+    [
+        ((1.0, 0.5, 0.6), ["losses from 0.5 to 1 in epoch 1"]),
+        ((1.0, 1.0, -2.0), ["losses from -2 to 1 in epoch 2"]),
+        ((1.0, 1.0 + 1e-6, math.nan), []),
+    ],
+    ids=["in the loop", "before the end", "equal"],
+)
+def test_other_losses_get_one_notice(session, capsys, last_losses, said):
+    model = torch.nn.Linear(1, 1)
+    best, optimizer = BestModel(model), torch.optim.SGD(model.parameters())
+    parallel = DataParallel(model, optimizer, best, wait=True, comm=session.comm.plain)
+    for epoch, loss in enumerate(last_losses):
+        model(torch.ones(1)).backward()
+        optimizer.step()
+        best.update(loss if session.rank == 1 else 1.0, epoch)
+    parallel.finish()
+    assert re.findall(r"losses from .* in epoch \d", session.comm.allreduce(capsys.readouterr().err)) == said
+
+
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("returns", [True, False])
+def test_the_loss_of_an_older_model_gets_no_notice(session, capsys, returns):
+    model, late = torch.nn.Linear(1, 1), session.size - 1
+    best, optimizer = BestModel(model), torch.optim.SGD(model.parameters(), 0.1)
+    parallel, n_own = DataParallel(model, optimizer, best, comm=session.comm.plain), 0
+    n_steps = (3 if returns else 1) if session.rank == late else (math.inf if returns else 4)
+    while n_own < n_steps and not parallel.finished:
+        optimizer.zero_grad()
+        model(torch.ones(1)).backward()
+        optimizer.step()
+        best.update(model.bias.item(), 0)
+        n_own += 1
+        if (session.rank, n_own) == (0, 4):
+            session.comm.send(None, late)
+        if (session.rank, n_own) == (late, 1):
+            session.comm.recv(source=0)
+    parallel.finish()
+    assert "BestModel" not in session.comm.allreduce(capsys.readouterr().err)
+
+
+@pytest.mark.mpi(min_size=1)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("n_rows", [2, 1001])
+def test_the_shared_validation_of_the_manual_has_each_row_once(session, n_rows):
+    names, model = {}, torch.nn.Identity()
+    exec(re.search(r"# shared_validation\.py\n(.*?)```", MANUAL, re.DOTALL)[1], names)
+    outputs, labels = torch.randn(n_rows, 3, generator=torch.Generator().manual_seed(0)), torch.arange(n_rows) % 3
+    found = names["shared_loss"](model, torch.utils.data.TensorDataset(outputs, labels), session.comm.plain)
+    assert found == pytest.approx(torch.nn.functional.cross_entropy(outputs, labels).item(), rel=1e-5)
