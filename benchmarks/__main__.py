@@ -38,6 +38,7 @@ ON_REQUEST = (
     "exact_goco",
     "received_weights",
     "network_sizes",
+    "large_states",
     "network_study",
     "network_round",
     "paper",

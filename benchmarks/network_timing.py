@@ -1,4 +1,4 @@
-"""ResNet-18 and a transformer with random inputs, for `benchmarks.network_sizes`."""
+"""ResNet-18 and two transformers with random inputs, for `benchmarks.network_sizes`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ from goco_mpi.torch import DataParallel
 if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
 
-MODELS = "ResNet-18", "transformer"
+TRANSFORMERS = {"small transformer": (384, 4), "transformer": (768, 7)}
+"""The width and the number of layers: 13.4 and 62.2 million parameters."""
+MODELS = "ResNet-18", *TRANSFORMERS
 N_WARM_UP = 2
 """Steps that are not timed. DistributedDataParallel orders its buckets in the second one."""
 
@@ -52,11 +54,13 @@ def _task(model: str) -> tuple[nn.Module, torch.optim.Optimizer, torch.Tensor, t
         module = nn.Sequential(*first, *map(Residual, widths, widths[1:]), *last)
         optimizer = torch.optim.SGD(module.parameters(), 1e-3, momentum=0.9)
         return module, optimizer, torch.randn(4, 3, 224, 224), torch.randint(1000, (4,))
+    width, n_layers = TRANSFORMERS[model]
     layers = (
-        nn.TransformerEncoderLayer(768, 12, 3072, 0.0, "gelu", batch_first=True, norm_first=True) for _ in range(7)
+        nn.TransformerEncoderLayer(width, 12, 4 * width, 0.0, "gelu", batch_first=True, norm_first=True)
+        for _ in range(n_layers)
     )
-    last = nn.LayerNorm(768), nn.Flatten(0, 1), nn.Linear(768, 8192)
-    module = nn.Sequential(nn.Embedding(8192, 768), *layers, *last)  # 62.2 million parameters
+    last = nn.LayerNorm(width), nn.Flatten(0, 1), nn.Linear(width, 8192)
+    module = nn.Sequential(nn.Embedding(8192, width), *layers, *last)
     return (
         module,
         torch.optim.AdamW(module.parameters(), 1e-5),
