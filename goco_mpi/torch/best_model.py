@@ -18,22 +18,33 @@ if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
 
 
-TOLERANCE = 1e-3
-"""Relative difference between the losses of two ranks that rounding may explain."""
+TOLERANCE, TOLERANCE_OF_STATISTICS = 1e-3, 0.1
+"""Relative differences between the losses of two ranks that rounding, or their own statistics of BatchNorm, explain."""
 OTHER_LOSSES = (
     "the ranks gave BestModel losses from {low:.4g} to {high:.4g} in epoch {epoch}, and it keeps the lowest. If each "
     "rank validates on its own part of the data, that is the luckiest part. Give all ranks the same data, or pass the "
     "mean of their losses."
 )
-OWN_STATISTICS = " A small difference is harmless, as each rank has its own statistics of BatchNorm."
+OWN_STATISTICS = " If the data are the same, the cause is that each rank has its own statistics of BatchNorm."
 
 
 class BestNote(NamedTuple):
-    """A rank's best loss and its epoch, and the epoch and loss of an `update` since its last step."""
+    """What a rank tells the others about its `BestModel`.
+
+    Attributes
+    ----------
+    loss, epoch : float, int
+        The best ones.
+    given : (int, float) or None
+        The epoch and the loss of an `update` since its last step.
+    has_differed : bool
+        Whether it has seen different losses. A late rank may have missed their notice.
+    """
 
     loss: float
     epoch: int
     given: tuple[int, float] | None
+    has_differed: bool
 
 
 class BestModel:
@@ -92,21 +103,22 @@ class BestModel:
 
 def note_of(best: BestModel) -> BestNote:
     """Return what this rank sends with its gradient."""
-    return BestNote(best.loss, best.epoch, best._given)
+    return BestNote(best.loss, best.epoch, best._given, best._has_differed)
 
 
 def read_notes(best: BestModel, notes: Mapping[int, BestNote], current: Collection[int], rank: int) -> None:
     """Take the lowest loss of all notes. Say once if the ``current`` ranks, which have the same model, gave others."""
     best.loss, best.epoch = min([(best.loss, best.epoch), *((note.loss, note.epoch) for note in notes.values())])
-    best._given = None
+    best._given, best._has_differed = None, best._has_differed or any(note.has_differed for note in notes.values())
     given = [one for other in current if (one := notes[other].given) is not None and math.isfinite(one[1])]
     if best._has_differed or not given:
         return
     epoch = max(given)[0]
     losses = [loss for its_epoch, loss in given if its_epoch == epoch]
-    best._has_differed = not math.isclose(min(losses), max(losses), rel_tol=TOLERANCE)
+    has_statistics = any(name.endswith(STATISTICS) for name, _ in best._module.named_buffers())
+    tolerance = TOLERANCE_OF_STATISTICS if has_statistics else TOLERANCE
+    best._has_differed = not math.isclose(min(losses), max(losses), rel_tol=tolerance)
     if best._has_differed and rank == min(current):
-        has_statistics = any(name.endswith(STATISTICS) for name, _ in best._module.named_buffers())
         say(OTHER_LOSSES.format(low=min(losses), high=max(losses), epoch=epoch) + OWN_STATISTICS * has_statistics)
 
 

@@ -10,6 +10,7 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 
 from goco_mpi.errors import RunError  # noqa: E402
 from goco_mpi.torch import BestModel, DataParallel  # noqa: E402
+from goco_mpi.torch.best_model import BestNote, read_notes  # noqa: E402
 
 MANUAL = (Path(__file__).parents[2] / "docs/torch.md").read_text()
 LOOP = re.search(r"# loop\.py\n(.*?)```", MANUAL, re.DOTALL)[1]
@@ -96,6 +97,16 @@ def test_other_losses_get_one_notice(session, capsys, last_losses, said):
         best.update(loss if session.rank == 1 else 1.0, epoch)
     parallel.finish()
     assert re.findall(r"losses from .* in epoch \d", session.comm.allreduce(capsys.readouterr().err)) == said
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("loss", "has_differed", "n_notices"), [(1.05, False, 0), (1.2, False, 1), (1.2, True, 0)])
+def test_batch_norm_explains_a_small_difference_and_a_missed_notice_is_not_repeated(
+    capsys, loss, has_differed, n_notices
+):
+    notes = {0: BestNote(1.0, 0, (0, 1.0), False), 1: BestNote(loss, 0, (0, loss), has_differed)}
+    read_notes(BestModel(torch.nn.BatchNorm1d(1)), notes, notes, 0)
+    assert capsys.readouterr().err.count("own statistics of BatchNorm") == n_notices
 
 
 @pytest.mark.mpi(min_size=3)
