@@ -20,7 +20,8 @@ from goco_mpi.torch.training_state import Key, TrainingState
 
 Vector = NDArray[Any]
 Inventory = set[tuple[Key | None, Digest]]
-"""Each tensor is there with None for any place in the settings, and a frozen one also with its own key."""
+"""The digests of a rank's tensors. One with a key stands for that frozen tensor, and one with None for any of the
+settings, such as the copy of a frozen tensor in a `BestModel`."""
 
 WORD = 8
 """Bytes per number of a message."""
@@ -31,23 +32,26 @@ FROZEN_COST = 0.25
 class StateParts:
     """A `TrainingState` as a `goco_mpi.protocol.mean.state_transfer.LoopState`.
 
-    The donors divide the bytes of the tensors among them in equal runs. The last one also sends the settings.
+    The donors divide the bytes of the tensors among them. The last one also sends the settings.
     """
 
     def __init__(self, state: TrainingState) -> None:
         self._state = state
         self._known: dict[Digest, torch.Tensor] = {}
+        self._follower_bytes = 0  # as of the last transfer, since a follower's `state_dict` may be slow
 
     @property
     def nbytes(self) -> int:
         """Number of bytes of the state, of which frozen ones count less."""
         sizes = [size * FROZEN_COST if self._is_frozen(key) else size for key, size in self._state.sizes().items()]
-        return int(sum(sizes)) + sum(one.nbytes for one in _arrays_in(self._state.buffers_and_followers()))
+        return int(sum(sizes)) + _size_of(self._state.buffers()) + self._follower_bytes
 
     def inventory(self) -> Vector | None:
         """Return the digests of the large tensors that may not have changed; None if there are none."""
         frozen = [(key, one) for key, one in self._state.tensors().items() if self._is_frozen(key)]
-        others = [(None, one) for one in _arrays_in(self._state.buffers_and_followers()) if torch.is_tensor(one)]
+        others = [
+            (None, one) for part in (self._state.buffers(), *self._measure_followers()) for one in _tensors_in(part)
+        ]
         named = [(key, digest(one), one) for key, one in (*frozen, *others) if one.nbytes >= MIN_DIGEST_BYTES]
         self._known = {name: one for _, name, one in named}
         inventory: Inventory = {(place, name) for key, name, _ in named for place in (key, None)}
@@ -58,15 +62,15 @@ class StateParts:
         common: Inventory = set.intersection(*(set() if one is None else _unpacked(one)[1] for one in inventories))
         offered = {key for key, _ in common}
         tensors = self._state.tensors()
-        n_bytes = sum(tensor.nbytes for tensor in tensors.values())
-        start, stop = n_bytes * place // n_donors, n_bytes * (place + 1) // n_donors
         pieces, contents = [], []
-        for key, tensor in tensors.items():
-            first, last = max(start, 0), min(stop, tensor.nbytes)
-            if first < last and not (key in offered and (key, digest(tensor)) in common):
-                pieces.append(tensor_bytes.bytes_of(tensor)[first:last])
-                contents.append((key, first, last - first))
-            start, stop = start - tensor.nbytes, stop - tensor.nbytes
+        # Most of the offered tensors are left out, so each donor gets a share of the others as well.
+        for is_offered in False, True:
+            sizes = {key: tensor.nbytes for key, tensor in tensors.items() if (key in offered) == is_offered}
+            for key, first, last in _share(sizes, place, n_donors):
+                if not (is_offered and (key, digest(tensors[key])) in common):
+                    pieces.append(tensor_bytes.bytes_of(tensors[key])[first:last])
+                    contents.append((key, first, last - first))
+        self._measure_followers()
         is_last = place + 1 == n_donors
         settings = self._state.settings(known={name for key, name in common if key is None}) if is_last else b""
         return _packed([*pieces, np.frombuffer(settings, np.uint8)], (contents, len(settings)))
@@ -89,13 +93,38 @@ class StateParts:
         """Return whether a tensor is a frozen parameter, or what an optimizer keeps for one."""
         return not self._state.trained.parameters[key[1]].requires_grad
 
+    def _measure_followers(self) -> list[Any]:
+        """Note the size of the followers' states, and return these."""
+        states = [follower.state_dict() for follower in self._state.followers]
+        self._follower_bytes = sum(map(_size_of, states))
+        return states
 
-def _arrays_in(value: Any) -> Iterator[Any]:
-    """Yield the dense tensors and the arrays of numpy within nested containers."""
-    if isinstance(value, Mapping | list | tuple):
-        for one in value.values() if isinstance(value, Mapping) else value:
-            yield from _arrays_in(one)
-    elif isinstance(value, np.ndarray) or tensor_bytes.is_dense(value):
+
+def _share(sizes: Mapping[Key, int], place: int, n_donors: int) -> Iterator[tuple[Key, int, int]]:
+    """Yield the tensors in one of ``n_donors`` equal runs of all bytes, each with the start and the end within it."""
+    n_bytes = sum(sizes.values())
+    start, stop = n_bytes * place // n_donors, n_bytes * (place + 1) // n_donors
+    for key, size in sizes.items():
+        if max(start, 0) < min(stop, size):
+            yield key, max(start, 0), min(stop, size)
+        start, stop = start - size, stop - size
+
+
+def _size_of(value: Any) -> int:
+    """Return about how many bytes a value has. A list may be long, so its first entry stands for all."""
+    if isinstance(value, dict):
+        return sum(map(_size_of, value.values()))
+    if isinstance(value, tuple | list) and value:
+        return len(value) * _size_of(value[0])
+    return value.nbytes if isinstance(value, np.ndarray) or tensor_bytes.is_plain(value) else WORD
+
+
+def _tensors_in(value: Any) -> Iterator[torch.Tensor]:
+    """Yield the plain tensors within nested dicts."""
+    if isinstance(value, dict):
+        for one in value.values():
+            yield from _tensors_in(one)
+    elif tensor_bytes.is_plain(value):
         yield value
 
 

@@ -27,6 +27,11 @@ def is_dense(value: Any) -> bool:
     return isinstance(value, torch.Tensor) and value.layout == torch.strided and not value.is_quantized
 
 
+def is_plain(value: Any) -> bool:
+    """Return whether a value is a dense tensor of no subclass, which `dumps` writes as its bytes or its digest."""
+    return type(value) is torch.Tensor and is_dense(value)
+
+
 def _flat_bytes(tensor: torch.Tensor) -> torch.Tensor:
     flat = tensor.detach().resolve_conj().contiguous()
     return flat.as_strided((flat.numel(),), (1,)).view(torch.uint8)
@@ -71,7 +76,8 @@ def fingerprint(tensors: Iterable[torch.Tensor], turn: int) -> int:
 
 def digest(tensor: torch.Tensor) -> Digest:
     """Return what identifies the content of a tensor."""
-    return str(tensor.dtype), tuple(tensor.shape), checksum(tensor), fingerprint([tensor], 0)
+    flat = _flat_bytes(tensor)
+    return str(tensor.dtype), tuple(tensor.shape), checksum(flat), fingerprint([flat], 0)
 
 
 class _Pickler(pickle.Pickler):
@@ -80,7 +86,7 @@ class _Pickler(pickle.Pickler):
     known: Collection[Digest]
 
     def persistent_id(self, value: Any) -> Any:
-        if type(value) is not torch.Tensor or not is_dense(value):
+        if not is_plain(value):
             return None
         name = digest(value) if self.known and value.nbytes >= MIN_DIGEST_BYTES else None
         content = name if name in self.known else bytearray(bytes_of(value))

@@ -88,17 +88,17 @@ class TrainingState:
         sizes = [[len(group["params"]) for group in one.param_groups] for one in self.trained.optimizers]
         return tensor_bytes.fingerprint(self.tensors().values(), turn) + zlib.crc32(repr(sizes).encode())
 
-    def buffers_and_followers(self, with_followers: bool = True) -> tuple[dict[str, torch.Tensor], list[Any]]:
-        """Return the settings that can be large."""
-        buffers = {name: buffer.detach() for name, buffer in self._module.named_buffers()}
-        return buffers, [follower.state_dict() for follower in self.followers if with_followers]
+    def buffers(self) -> dict[str, torch.Tensor]:
+        """Return the buffers of the module, which are among the settings."""
+        return {name: buffer.detach() for name, buffer in self._module.named_buffers()}
 
     def settings(self, with_followers: bool = True, known: Collection[Digest] = ()) -> bytes:
         """Return everything but the values of the tensors. For ``known``, see `tensor_bytes.dumps`."""
         sizes = self.sizes()
         optimizers = [(self.trained.groups(one), list(_forms(one)), _named(one)) for one in self.trained.optimizers]
         trainable = [parameter.requires_grad for parameter in self.trained.parameters]
-        return tensor_bytes.dumps((sizes, optimizers, trainable, *self.buffers_and_followers(with_followers)), known)
+        followers = [follower.state_dict() for follower in self.followers if with_followers]
+        return tensor_bytes.dumps((sizes, optimizers, trainable, self.buffers(), followers), known)
 
     def take_settings(
         self, content: bytes, keeps_epoch: bool, known: Mapping[Digest, torch.Tensor] | None = None

@@ -164,8 +164,51 @@ def test_a_follower_gets_no_view_of_a_parameter():
     assert torch.equal(shadow.weight, donor.module.table)
 
 
-def test_the_size_has_buffers_and_followers_and_a_part_of_the_frozen_layers():
-    assert StateParts(FineTuning().state).nbytes / LAYER_BYTES == pytest.approx(3 / 4 + 1 + 4, abs=0.02)
+def test_the_size_has_buffers_a_part_of_the_frozen_layers_and_after_a_transfer_the_followers():
+    donors, late = [StateParts(FineTuning().state) for _ in range(2)], StateParts(FineTuning().state)
+    assert late.nbytes / LAYER_BYTES == pytest.approx(3 / 4 + 1, abs=0.02)
+    inventory = late.inventory()
+    late.take_over([donor.part(place, 2, [inventory]) for place, donor in enumerate(donors)])
+    assert [one.nbytes / LAYER_BYTES for one in (*donors, late)] == pytest.approx([3 / 4 + 1 + 4] * 3, abs=0.02)
+
+
+def test_a_follower_is_only_read_in_a_transfer_and_its_lists_are_not_searched():
+    """Either would delay the report of each rank that needs a new order."""
+    reads = []
+
+    class Order(list):
+        def __iter__(self):
+            raise AssertionError
+
+        def state_dict(self):
+            reads.append(True)
+            return {"order": self}
+
+    loop = FineTuning()
+    loop.state.followers[:] = [Order(range(LAYER_BYTES // 8))]
+    parts = StateParts(loop.state)
+    before = parts.nbytes
+    assert not reads
+    parts.inventory()
+    assert parts.nbytes - before == LAYER_BYTES
+
+
+def test_the_donors_share_a_trained_layer_behind_frozen_ones():
+    donor, late = FineTuning(), FineTuning()
+    for loop in donor, late:
+        loop.module[2].requires_grad_(True)
+    inventory = StateParts(late.state).inventory()
+    sizes = [StateParts(donor.state).part(place, 2, [inventory]).nbytes / LAYER_BYTES for place in range(2)]
+    assert sizes == pytest.approx([0.5, 0.5], abs=0.03)
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("dtype", ["float8_e4m3fn", "uint16", "bool", "complex64"])
+def test_a_transposed_buffer_of_any_type_is_compared(dtype):
+    donor, late = FineTuning(), FineTuning()
+    for loop in donor, late:
+        loop.module.register_buffer("codes", loop.module.table.abs().to(getattr(torch, dtype)).T)
+    assert transfer([donor.state], late.state) < WIDTH * WIDTH
 
 
 @pytest.mark.mpi(min_size=3)

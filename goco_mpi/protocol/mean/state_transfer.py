@@ -19,7 +19,7 @@ class LoopState(Protocol):
 
     @property
     def nbytes(self) -> int:
-        """Number of bytes that would take about as long to send as a transfer of this state takes."""
+        """Size of the state, from which the time of a transfer is guessed. It is read before each report."""
 
     def inventory(self) -> Vector | None:
         """Return a description of what this rank has and may keep; None if it needs everything."""

@@ -2,7 +2,7 @@
 
 A rank that misses a step must later receive the state, and the others wait for that transfer. So a step waits for a
 late rank at least as long as a transfer takes. A shorter delay then costs what it costs a loop that always waits, and a
-longer one at most twice the time of a transfer.
+longer one about twice the time of a transfer.
 """
 
 from __future__ import annotations
