@@ -13,6 +13,7 @@ from goco_mpi.errors import RunError
 from goco_mpi.torch import tensor_bytes
 from goco_mpi.torch.equal_state import say
 from goco_mpi.torch.module_buffers import STATISTICS
+from goco_mpi.torch.tensor_bytes import is_plain
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
@@ -25,7 +26,15 @@ OTHER_LOSSES = (
     "rank validates on its own part of the data, that is the luckiest part. Give all ranks the same data, or pass the "
     "mean of their losses."
 )
-OWN_STATISTICS = " If the data are the same, the cause is that each rank has its own statistics of BatchNorm."
+OWN_STATISTICS = " If they have the same data, nothing is wrong: each rank has its own statistics of BatchNorm."
+
+
+class GivenLoss(NamedTuple):
+    """The arguments of `BestModel.update`, and a checksum of the module's statistics of BatchNorm at that time."""
+
+    epoch: int
+    loss: float
+    statistics: int
 
 
 class BestNote(NamedTuple):
@@ -35,15 +44,15 @@ class BestNote(NamedTuple):
     ----------
     loss, epoch : float, int
         The best ones.
-    given : (int, float) or None
-        The epoch and the loss of an `update` since its last step.
+    given : GivenLoss or None
+        That of an `update` since its last step.
     has_differed : bool
         Whether it has seen different losses. A late rank may have missed their notice.
     """
 
     loss: float
     epoch: int
-    given: tuple[int, float] | None
+    given: GivenLoss | None
     has_differed: bool
 
 
@@ -51,8 +60,9 @@ class BestModel:
     """A copy of the state with which a module had its lowest validation loss.
 
     Pass it to `DataParallel`, so that a late rank receives it, and call `update` on every rank with the loss of the
-    same data. If the losses differ, a notice says so. All ranks learn the lowest one in the next step, and get its
-    model in `DataParallel.finish`.
+    same data. A notice is printed if the losses differ by more than 0.1 %, or by more than 10 % if the ranks have
+    different statistics of BatchNorm. All learn the lowest loss in the next step, and get its model in
+    `DataParallel.finish`.
 
     Parameters
     ----------
@@ -66,17 +76,21 @@ class BestModel:
         Its epoch; at first -1.
     """
 
+    # Older pickles lack these.
+    _given: GivenLoss | None = None
+    _has_differed = False
+
     def __init__(self, module: torch.nn.Module) -> None:
         self._module = module
         self.loss, self.epoch = math.inf, -1
         self._kept: dict[str, Any] = {"loss": self.loss, "epoch": self.epoch, "module": None}
-        self._given: tuple[int, float] | None = None
-        self._has_differed = False
 
     def update(self, loss: float | torch.Tensor, epoch: int) -> None:
         """Copy the state of the module if this loss is the lowest. Pass a score with a minus sign."""
-        self._given = int(epoch), float(loss)
-        self.load_state_dict({"loss": float(loss), "epoch": int(epoch), "module": self._module.state_dict()})
+        state = self._module.state_dict()
+        statistics = [one for name, one in state.items() if str(name).endswith(STATISTICS) and is_plain(one)]
+        self._given = GivenLoss(int(epoch), float(loss), tensor_bytes.fingerprint(statistics, 0))
+        self.load_state_dict({"loss": float(loss), "epoch": int(epoch), "module": state})
 
     def restore(self) -> None:
         """Give the module its best state. Call it after `DataParallel.finish`.
@@ -101,6 +115,11 @@ class BestModel:
             self.loss, self.epoch = min((self.loss, self.epoch), (state["loss"], state["epoch"]))
 
 
+def forget_given(best: BestModel) -> None:
+    """Keep the last loss out of the comparison, as the ranks had different models when they gave it."""
+    best._given = None
+
+
 def note_of(best: BestModel) -> BestNote:
     """Return what this rank sends with its gradient."""
     return BestNote(best.loss, best.epoch, best._given, best._has_differed)
@@ -110,16 +129,16 @@ def read_notes(best: BestModel, notes: Mapping[int, BestNote], current: Collecti
     """Take the lowest loss of all notes. Say once if the ``current`` ranks, which have the same model, gave others."""
     best.loss, best.epoch = min([(best.loss, best.epoch), *((note.loss, note.epoch) for note in notes.values())])
     best._given, best._has_differed = None, best._has_differed or any(note.has_differed for note in notes.values())
-    given = [one for other in current if (one := notes[other].given) is not None and math.isfinite(one[1])]
+    given = [one for other in current if (one := notes[other].given) is not None and math.isfinite(one.loss)]
     if best._has_differed or not given:
         return
-    epoch = max(given)[0]
-    losses = [loss for its_epoch, loss in given if its_epoch == epoch]
-    has_statistics = any(name.endswith(STATISTICS) for name, _ in best._module.named_buffers())
-    tolerance = TOLERANCE_OF_STATISTICS if has_statistics else TOLERANCE
+    epoch = max(given).epoch
+    losses = [one.loss for one in given if one.epoch == epoch]
+    statistics_differ = len({one.statistics for one in given if one.epoch == epoch}) > 1
+    tolerance = TOLERANCE_OF_STATISTICS if statistics_differ else TOLERANCE
     best._has_differed = not math.isclose(min(losses), max(losses), rel_tol=tolerance)
     if best._has_differed and rank == min(current):
-        say(OTHER_LOSSES.format(low=min(losses), high=max(losses), epoch=epoch) + OWN_STATISTICS * has_statistics)
+        say(OTHER_LOSSES.format(low=min(losses), high=max(losses), epoch=epoch) + OWN_STATISTICS * statistics_differ)
 
 
 def share_best(session: Session, best: BestModel, version: int) -> None:

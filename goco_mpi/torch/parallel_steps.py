@@ -13,7 +13,7 @@ import torch
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.protocol.mean.step_orders import Waiting
 from goco_mpi.torch import assigned_gradients, loop_pattern, step_notes, tensor_bytes
-from goco_mpi.torch.best_model import BestModel, note_of, read_notes, share_best
+from goco_mpi.torch.best_model import BestModel, forget_given, note_of, read_notes, share_best
 from goco_mpi.torch.common_settings import CommonSettings
 from goco_mpi.torch.equal_state import make_equal, say, say_repaired
 from goco_mpi.torch.logged_means import LoggedMeans
@@ -69,6 +69,8 @@ class ParallelSteps:
         self._pattern = loop_pattern.LoopPattern(self._trained, state.followers)
         state.followers += [self._gradients, self._pattern]
         self._best = [one for one in state.followers if isinstance(one, BestModel)]
+        for best in self._best:
+            forget_given(best)
         self._settings = CommonSettings(self._trained.optimizers)
         self._buffers, self._statistics, self.logged = ChangedBuffers(module), RunningStatistics(module), LoggedMeans()
         self._assigned = assigned_gradients.AssignedGradients()

@@ -10,7 +10,7 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 
 from goco_mpi.errors import RunError  # noqa: E402
 from goco_mpi.torch import BestModel, DataParallel  # noqa: E402
-from goco_mpi.torch.best_model import BestNote, read_notes  # noqa: E402
+from goco_mpi.torch.best_model import note_of, read_notes  # noqa: E402
 
 MANUAL = (Path(__file__).parents[2] / "docs/torch.md").read_text()
 LOOP = re.search(r"# loop\.py\n(.*?)```", MANUAL, re.DOTALL)[1]
@@ -99,14 +99,50 @@ def test_other_losses_get_one_notice(session, capsys, last_losses, said):
     assert re.findall(r"losses from .* in epoch \d", session.comm.allreduce(capsys.readouterr().err)) == said
 
 
+def validated(loss, running_mean):
+    model = torch.nn.BatchNorm1d(1)
+    model.running_mean.fill_(running_mean)
+    best = BestModel(model)
+    best.update(loss, 0)
+    return best
+
+
 @pytest.mark.variants("all")
-@pytest.mark.parametrize(("loss", "has_differed", "n_notices"), [(1.05, False, 0), (1.2, False, 1), (1.2, True, 0)])
-def test_batch_norm_explains_a_small_difference_and_a_missed_notice_is_not_repeated(
-    capsys, loss, has_differed, n_notices
-):
-    notes = {0: BestNote(1.0, 0, (0, 1.0), False), 1: BestNote(loss, 0, (0, loss), has_differed)}
-    read_notes(BestModel(torch.nn.BatchNorm1d(1)), notes, notes, 0)
-    assert capsys.readouterr().err.count("own statistics of BatchNorm") == n_notices
+@pytest.mark.parametrize(
+    ("loss", "running_mean", "n_notices", "n_hints"), [(1.05, 1.0, 0, 0), (1.2, 1.0, 1, 1), (1.01, 0.0, 1, 0)]
+)
+def test_only_other_statistics_explain_a_small_difference(capsys, loss, running_mean, n_notices, n_hints):
+    best = validated(1.0, 0.0)
+    notes = {0: note_of(best), 1: note_of(validated(loss, running_mean))}
+    read_notes(best, notes, notes, 0)
+    said = capsys.readouterr().err
+    assert (said.count("gave BestModel"), said.count("own statistics of BatchNorm")) == (n_notices, n_hints)
+
+
+def test_a_missed_notice_is_not_repeated(capsys):
+    best = validated(1.0, 0.0)
+    notes = {0: note_of(best), 1: note_of(validated(2.0, 0.0))._replace(has_differed=True)}
+    read_notes(best, notes, notes, 0)
+    assert not capsys.readouterr().err
+
+
+@pytest.mark.mpi(min_size=2)
+def test_losses_from_before_the_common_start_get_no_notice(session, capsys):
+    model = torch.nn.Linear(1, 1)
+    best = BestModel(model)
+    best.update(1.0 + session.rank, 0)
+    DataParallel(model, torch.optim.SGD(model.parameters()), best, comm=session.comm.plain).finish()
+    assert "BestModel" not in session.comm.allreduce(capsys.readouterr().err)
+
+
+def test_a_pickle_of_0_5_joins_a_loop():
+    model, best = torch.nn.Linear(1, 1), BestModel.__new__(BestModel)
+    vars(best).update(_module=model, loss=math.inf, epoch=-1, _kept={"loss": math.inf, "epoch": -1, "module": None})
+    parallel = DataParallel(model, torch.optim.SGD(model.parameters()), best)
+    model(torch.ones(1)).backward()
+    best.update(0.5, 0)
+    parallel.finish()
+    assert (best.loss, best.epoch) == (0.5, 0)
 
 
 @pytest.mark.mpi(min_size=3)
