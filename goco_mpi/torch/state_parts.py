@@ -1,11 +1,12 @@
 """Send the state of a training loop to a late rank, without the tensors that this rank already has.
 
 The late rank names its frozen parameters, its buffers and the tensors of its followers by checksums of all their bytes.
-The donors leave out those of theirs that have the same ones. So it does not matter when or how a tensor has changed.
+The donors leave out those of theirs that have the same ones. So it does not matter when or how a value changed.
 """
 
 from __future__ import annotations
 
+import contextlib
 import pickle
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -15,7 +16,7 @@ import torch
 from numpy.typing import NDArray
 
 from goco_mpi.torch import tensor_bytes
-from goco_mpi.torch.tensor_bytes import MIN_DIGEST_BYTES, Digest, digest
+from goco_mpi.torch.tensor_bytes import MIN_DIGEST_BYTES, Digest, digest, is_dense, is_plain
 from goco_mpi.torch.training_state import Key, TrainingState
 
 Vector = NDArray[Any]
@@ -40,18 +41,18 @@ class StateParts:
         self._known: dict[Digest, torch.Tensor] = {}
         self._follower_bytes = 0  # as of the last transfer, since a follower's `state_dict` may be slow
 
-    @property
-    def nbytes(self) -> int:
-        """Number of bytes of the state, of which frozen ones count less."""
-        sizes = [size * FROZEN_COST if self._is_frozen(key) else size for key, size in self._state.sizes().items()]
-        return int(sum(sizes)) + _size_of(self._state.buffers()) + self._follower_bytes
+    def n_bytes(self, is_exact: bool) -> int:
+        """Return the number of bytes of the state, of which frozen ones count less."""
+        if is_exact:
+            self._follower_bytes = self._survey_followers()[1]
+        tensors = [(FROZEN_COST if self._is_frozen(key) else 1.0, one) for key, one in self._state.tensors().items()]
+        n_bytes = sum(cost * one.nbytes for cost, one in tensors if is_dense(one))
+        return int(n_bytes) + sum(one.nbytes for one in self._buffers()) + self._follower_bytes
 
     def inventory(self) -> Vector | None:
         """Return the digests of the large tensors that may not have changed; None if there are none."""
         frozen = [(key, one) for key, one in self._state.tensors().items() if self._is_frozen(key)]
-        others = [
-            (None, one) for part in (self._state.buffers(), *self._measure_followers()) for one in _tensors_in(part)
-        ]
+        others = [(None, one) for one in (*self._buffers(), *self._survey_followers()[0])]
         named = [(key, digest(one), one) for key, one in (*frozen, *others) if one.nbytes >= MIN_DIGEST_BYTES]
         self._known = {name: one for _, name, one in named}
         inventory: Inventory = {(place, name) for key, name, _ in named for place in (key, None)}
@@ -70,7 +71,6 @@ class StateParts:
                 if not (is_offered and (key, digest(tensors[key])) in common):
                     pieces.append(tensor_bytes.bytes_of(tensors[key])[first:last])
                     contents.append((key, first, last - first))
-        self._measure_followers()
         is_last = place + 1 == n_donors
         settings = self._state.settings(known={name for key, name in common if key is None}) if is_last else b""
         return _packed([*pieces, np.frombuffer(settings, np.uint8)], (contents, len(settings)))
@@ -93,11 +93,18 @@ class StateParts:
         """Return whether a tensor is a frozen parameter, or what an optimizer keeps for one."""
         return not self._state.trained.parameters[key[1]].requires_grad
 
-    def _measure_followers(self) -> list[Any]:
-        """Note the size of the followers' states, and return these."""
-        states = [follower.state_dict() for follower in self._state.followers]
-        self._follower_bytes = sum(map(_size_of, states))
-        return states
+    def _buffers(self) -> list[torch.Tensor]:
+        return list(filter(is_plain, self._state.buffers().values()))
+
+    def _survey_followers(self) -> tuple[list[torch.Tensor], int]:
+        """Return the tensors in the followers' states, and the size of these states."""
+        found, size = [], 0
+        for follower in self._state.followers:
+            with contextlib.suppress(Exception):  # a late rank's may have no state yet
+                tensors, n_bytes = tensor_bytes.survey(follower.state_dict())
+                found += tensors
+                size += n_bytes
+        return found, size
 
 
 def _share(sizes: Mapping[Key, int], place: int, n_donors: int) -> Iterator[tuple[Key, int, int]]:
@@ -108,24 +115,6 @@ def _share(sizes: Mapping[Key, int], place: int, n_donors: int) -> Iterator[tupl
         if max(start, 0) < min(stop, size):
             yield key, max(start, 0), min(stop, size)
         start, stop = start - size, stop - size
-
-
-def _size_of(value: Any) -> int:
-    """Return about how many bytes a value has. A list may be long, so its first entry stands for all."""
-    if isinstance(value, dict):
-        return sum(map(_size_of, value.values()))
-    if isinstance(value, tuple | list) and value:
-        return len(value) * _size_of(value[0])
-    return value.nbytes if isinstance(value, np.ndarray) or tensor_bytes.is_plain(value) else WORD
-
-
-def _tensors_in(value: Any) -> Iterator[torch.Tensor]:
-    """Yield the plain tensors within nested dicts."""
-    if isinstance(value, dict):
-        for one in value.values():
-            yield from _tensors_in(one)
-    elif tensor_bytes.is_plain(value):
-        yield value
 
 
 def _packed(pieces: Sequence[NDArray[np.uint8]], description: Any) -> Vector:

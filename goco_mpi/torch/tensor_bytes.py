@@ -7,6 +7,7 @@ import pickle
 import zlib
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -103,6 +104,27 @@ class _Unpickler(pickle.Unpickler):
         if isinstance(content, tuple):
             return tensor.copy_(self.known[content].detach())
         return tensor.copy_(torch.frombuffer(content, dtype=dtype).view(shape)) if content else tensor
+
+
+class _Collector(pickle.Pickler):
+    """Leaves out the plain tensors. Unlike `persistent_id`, its hook is not called for each number of a list."""
+
+    tensors: list[torch.Tensor]
+
+    def reducer_override(self, value: Any) -> Any:
+        if not is_plain(value):
+            return NotImplemented
+        self.tensors.append(value)
+        return int, ()
+
+
+def survey(value: Any) -> tuple[list[torch.Tensor], int]:
+    """Return the plain tensors within any value, and about how many bytes `dumps` gives for it. No tensor is copied."""
+    sizes: list[int] = []
+    writer = _Collector(SimpleNamespace(write=lambda content: sizes.append(memoryview(content).nbytes)), protocol=5)
+    writer.tensors = []
+    writer.dump(value)
+    return writer.tensors, sum(sizes) + sum(tensor.nbytes for tensor in writer.tensors)
 
 
 def dumps(value: Any, known: Collection[Digest] = ()) -> bytes:

@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 import torch
 
+from goco_mpi.errors import RunError
 from goco_mpi.torch import tensor_bytes
 from goco_mpi.torch.module_buffers import take_buffers
 from goco_mpi.torch.sampler import SamplerProgress
@@ -134,6 +135,12 @@ class TrainingState:
         for follower, state in pairs:
             if not (is_ahead and _lead(follower, state) > 0):
                 follower.load_state_dict(state)
+        for key, size in self.sizes().items():
+            if sizes.get(key, size) != size:
+                raise RunError(
+                    f"{self.name_of(key)} has another type or shape on this rank than on the others. Change these on "
+                    "all ranks before DataParallel(...), or pass wait=True."
+                )
         return dict(sizes)
 
 

@@ -5,6 +5,7 @@ import pytest
 from mean_runs import MeanRun
 from network import LONG_S, Schedule, Stop
 
+from goco_mpi.protocol.mean.state_transfer import VectorState
 from goco_mpi.protocol.mean.step_orders import Kind, Waiting
 
 N_MORE = 2_000_000
@@ -79,3 +80,14 @@ def test_a_rank_comes_back_over_a_link_that_is_far_slower_than_the_guess(monkeyp
     run.check_steps()
     assert len(run.steps[400]) == 3
     assert np.count_nonzero([mean.counts.bytes_sent > 3 * 4 * N_MORE + 1e6 for mean in run.means]) == 0
+
+
+@pytest.mark.parametrize("link", LINKS)
+def test_a_rank_comes_back_if_the_size_is_only_known_in_a_transfer(link, monkeypatch):
+    """It needs a second transfer, as it reports its pause before it knows the size."""
+    monkeypatch.setattr(VectorState, "n_bytes", lambda state, is_exact: 8 * N_MORE * is_exact)
+    run = loops(link, lambda number: 0.02 * (number == 10), 100).run()
+    run.check_steps()
+    assert len(run.steps[100]) == 3
+    assert [mean.n_catch_ups for mean in run.means] == [0, 0, 2]
+    assert all(mean.counts.bytes_sent < 2 * 4 * N_MORE + 1e6 for mean in run.means)

@@ -1,12 +1,16 @@
 """A late rank gets the bits of the others, and is not sent what it has."""
 
 import copy
+from collections import deque
+from types import SimpleNamespace
 from typing import Any
 
+import numpy as np
 import pytest
 
 torch = pytest.importorskip("torch", reason="torch is not installed")
 
+from goco_mpi.errors import RunError  # noqa: E402
 from goco_mpi.torch import BestModel, DataParallel  # noqa: E402
 from goco_mpi.torch.sampler import Sampler, SamplerProgress  # noqa: E402
 from goco_mpi.torch.state_parts import StateParts  # noqa: E402
@@ -144,53 +148,95 @@ def test_what_only_one_of_two_late_ranks_has_changed_is_undone(change):
         torch.testing.assert_close(one.contents(), donor.contents(), rtol=0, atol=0)
 
 
+class Follower:
+    def __init__(self, kept):
+        self.kept, self.n_reads = kept, 0
+
+    def state_dict(self):
+        self.n_reads += 1
+        return {"kept": self.kept}
+
+    def load_state_dict(self, state):
+        self.kept = state["kept"]
+
+
 def test_a_follower_gets_no_view_of_a_parameter():
-    class Shadow:
-        def __init__(self, weight):
-            self.weight = weight
-
-        def state_dict(self):
-            return {"weight": self.weight}
-
-        def load_state_dict(self, state):
-            self.weight = state["weight"]
-
-    donor, late, shadow = FineTuning(), FineTuning(), Shadow(None)
-    donor.state.followers.append(Shadow(donor.module.table.clone()))
+    donor, late, shadow = FineTuning(), FineTuning(), Follower(None)
+    donor.state.followers.append(Follower(donor.module.table.clone()))
     late.state.followers.append(shadow)
     assert transfer([donor.state], late.state) < LAYER_BYTES
     for tensor in late.module.table, late.teacher.table:
         tensor.zero_()
-    assert torch.equal(shadow.weight, donor.module.table)
+    assert torch.equal(shadow.kept, donor.module.table)
 
 
 def test_the_size_has_buffers_a_part_of_the_frozen_layers_and_after_a_transfer_the_followers():
-    donors, late = [StateParts(FineTuning().state) for _ in range(2)], StateParts(FineTuning().state)
-    assert late.nbytes / LAYER_BYTES == pytest.approx(3 / 4 + 1, abs=0.02)
-    inventory = late.inventory()
-    late.take_over([donor.part(place, 2, [inventory]) for place, donor in enumerate(donors)])
-    assert [one.nbytes / LAYER_BYTES for one in (*donors, late)] == pytest.approx([3 / 4 + 1 + 4] * 3, abs=0.02)
+    parts = StateParts(FineTuning().state)
+    sizes = [parts.n_bytes(is_exact) / LAYER_BYTES for is_exact in (False, True, False)]
+    assert sizes == pytest.approx([3 / 4 + 1, 3 / 4 + 1 + 4, 3 / 4 + 1 + 4], abs=0.03)
 
 
-def test_a_follower_is_only_read_in_a_transfer_and_its_lists_are_not_searched():
-    """Either would delay the report of each rank that needs a new order."""
-    reads = []
+def with_follower(follower):
+    module = torch.nn.Linear(1, 1)
+    return TrainingState(module, torch.optim.SGD(module.parameters()), [follower])
 
-    class Order(list):
-        def __iter__(self):
-            raise AssertionError
 
-        def state_dict(self):
-            reads.append(True)
-            return {"order": self}
+def in_a_cycle(tensor):
+    root = {"child": {"weight": tensor}}
+    root["child"]["parent"] = root
+    return root
 
-    loop = FineTuning()
-    loop.state.followers[:] = [Order(range(LAYER_BYTES // 8))]
-    parts = StateParts(loop.state)
-    before = parts.nbytes
-    assert not reads
-    parts.inventory()
-    assert parts.nbytes - before == LAYER_BYTES
+
+CONTAINERS = {
+    "deque": lambda tensor: deque([tensor]),
+    "after a number": lambda tensor: (7, tensor),
+    "parameter": torch.nn.Parameter,
+    "attribute": lambda tensor: SimpleNamespace(weight=tensor),
+    "cycle": in_a_cycle,
+}
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("container", CONTAINERS)
+def test_a_tensor_anywhere_in_a_follower_is_counted_and_compared(container):
+    donor, late = (with_follower(Follower(CONTAINERS[container](torch.ones(WIDTH, WIDTH)))) for _ in range(2))
+    assert StateParts(late).n_bytes(is_exact=True) / LAYER_BYTES == pytest.approx(1, abs=0.01)
+    assert transfer([donor], late) < 0.02 * LAYER_BYTES
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("kept", [[0.5] * 10**5, np.zeros(10**5), bytes(800_000)], ids=["list", "array", "bytes"])
+def test_a_follower_is_only_read_in_a_transfer(kept):
+    """Otherwise it would delay the report of each rank that needs a new order."""
+    follower = Follower(kept)
+    parts = StateParts(with_follower(follower))
+    assert (parts.n_bytes(is_exact=False), follower.n_reads) == (8, 0)
+    assert parts.n_bytes(is_exact=True) == pytest.approx(800_000, rel=0.15)
+
+
+def test_a_late_follower_need_not_have_a_state_yet():
+    late = Follower(None)
+    del late.kept
+    transfer([with_follower(Follower(3))], with_follower(late))
+    assert late.kept == 3
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("dtype", ["bfloat16", "float64"])
+def test_a_parameter_of_another_type_is_refused(dtype):
+    donor, late = FineTuning(), FineTuning()
+    donor.module[1].to(getattr(torch, dtype))
+    with pytest.raises(RunError, match=r"1\.weight has another type or shape"):
+        transfer([donor.state], late.state)
+
+
+def test_one_rank_trains_with_a_sparse_parameter():
+    module = torch.nn.Linear(2, 1)
+    module.edges = torch.nn.Parameter(torch.eye(2).to_sparse(), requires_grad=False)
+    parallel = DataParallel(module, torch.optim.SGD([module.weight]))
+    module(torch.ones(2)).backward()
+    parallel.finish()
+    assert (parallel.step, module.weight.grad.tolist()) == (1, [[1.0, 1.0]])
 
 
 def test_the_donors_share_a_trained_layer_behind_frozen_ones():

@@ -288,7 +288,7 @@ class PartialMean:
     def _ask(self, seconds: float, n_numbers: int, finishing: bool = False) -> Generator[Wait, None, Order]:
         """Wait for a new order."""
         self._sum = None  # so that no step ends for others after this rank has given it up
-        self._times.state_bytes = self._state.nbytes
+        self._times.state_bytes = self._state.n_bytes(is_exact=False)
         held = 0 if self._held is None else self._held[0].version
         return self._agreement.ask(
             self.version, self.step, self._counted, seconds, finishing, self._waiting, n_numbers, held, self._lacks_mean
@@ -313,6 +313,8 @@ class PartialMean:
         self._own_order = order.version // STEPS
         self._forget_old()
         donors = [rank for rank in order.members if rank not in order.behind]
+        if order.behind:
+            self._times.state_bytes = self._state.n_bytes(is_exact=True)
         if self._rank in order.behind and (inventory := self._state.inventory()) is not None:
             self._send(donors, Message(Kind.INVENTORY, order.version, 0, inventory))
         return donors

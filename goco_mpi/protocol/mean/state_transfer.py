@@ -17,9 +17,11 @@ class LoopState(Protocol):
     At the end of the steps its owner makes it equal on all ranks.
     """
 
-    @property
-    def nbytes(self) -> int:
-        """Size of the state, from which the time of a transfer is guessed. It is read before each report."""
+    def n_bytes(self, is_exact: bool) -> int:
+        """Return the size of the state, from which the time of a transfer is guessed.
+
+        Each report waits for an estimate, which must be quick. Only a transfer needs the exact size.
+        """
 
     def inventory(self) -> Vector | None:
         """Return a description of what this rank has and may keep; None if it needs everything."""
@@ -38,7 +40,11 @@ class VectorState:
     """A vector as a `LoopState`. All of its entries are sent."""
 
     def __init__(self, vector: Vector) -> None:
-        self._vector, self.nbytes = vector, vector.nbytes
+        self._vector = vector
+
+    def n_bytes(self, is_exact: bool) -> int:
+        """Return the size of the vector."""
+        return self._vector.nbytes
 
     def inventory(self) -> None:
         """Return None, as any entry may have changed."""
