@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import time
 from collections import defaultdict
 from collections.abc import Callable
@@ -80,6 +81,7 @@ def _minilm() -> Task:
 
 def _train(session: Session, task: Task, pause_s: float, period: int, seed: int, wait: bool) -> dict[str, float]:
     """Return the seconds from `DataParallel` to the end of `finish`, the held-out accuracy, and the bytes sent."""
+    gc.collect()  # frees the model of the last run
     torch.manual_seed(seed)
     module, optimizer = task.build()
     dataset, comm = TensorDataset(task.inputs[N_HELD_OUT:], task.labels[N_HELD_OUT:]), session.comm
