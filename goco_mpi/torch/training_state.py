@@ -139,7 +139,7 @@ class TrainingState:
             if sizes.get(key, size) != size:
                 raise RunError(
                     f"{self.name_of(key)} has another type or shape on this rank than on the others. Change these on "
-                    "all ranks before DataParallel(...), or pass wait=True."
+                    "all ranks before DataParallel(...) or after finish(), or pass wait=True."
                 )
         return dict(sizes)
 
