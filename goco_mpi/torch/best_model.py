@@ -19,14 +19,14 @@ if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
 
 
-TOLERANCE, TOLERANCE_OF_STATISTICS = 1e-3, 0.1
+TOLERANCE, TOLERANCE_OF_STATISTICS = 1e-3, 0.2
 """Relative differences between the losses of two ranks that rounding, or their own statistics of BatchNorm, explain."""
 OTHER_LOSSES = (
-    "the ranks gave BestModel losses from {low:.4g} to {high:.4g} in epoch {epoch}, and it keeps the lowest. If each "
-    "rank validates on its own part of the data, that is the luckiest part. Give all ranks the same data, or pass the "
-    "mean of their losses."
+    "the ranks gave BestModel losses from {low:.4g} to {high:.4g} in epoch {epoch}, and it keeps the lowest.{cause} If "
+    "each rank validates on its own part of the data, the luckiest part wins. Then give all ranks the same data, or "
+    "use wait=True and pass the mean of their losses."
 )
-OWN_STATISTICS = " If they have the same data, nothing is wrong: each rank has its own statistics of BatchNorm."
+OWN_STATISTICS = " If they validate on the same data, nothing is wrong: each has its own statistics of BatchNorm."
 
 
 class GivenLoss(NamedTuple):
@@ -60,7 +60,7 @@ class BestModel:
     """A copy of the state with which a module had its lowest validation loss.
 
     Pass it to `DataParallel`, so that a late rank receives it, and call `update` on every rank with the loss of the
-    same data. A notice is printed if the losses differ by more than 0.1 %, or by more than 10 % if the ranks have
+    same data. A notice is printed if the losses differ by more than 0.1 %, or by more than 20 % if the ranks have
     different statistics of BatchNorm. All learn the lowest loss in the next step, and get its model in
     `DataParallel.finish`.
 
@@ -138,7 +138,8 @@ def read_notes(best: BestModel, notes: Mapping[int, BestNote], current: Collecti
     tolerance = TOLERANCE_OF_STATISTICS if statistics_differ else TOLERANCE
     best._has_differed = not math.isclose(min(losses), max(losses), rel_tol=tolerance)
     if best._has_differed and rank == min(current):
-        say(OTHER_LOSSES.format(low=min(losses), high=max(losses), epoch=epoch) + OWN_STATISTICS * statistics_differ)
+        cause = OWN_STATISTICS if statistics_differ else ""
+        say(OTHER_LOSSES.format(low=min(losses), high=max(losses), epoch=epoch, cause=cause))
 
 
 def share_best(session: Session, best: BestModel, version: int) -> None:

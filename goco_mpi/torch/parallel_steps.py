@@ -339,6 +339,8 @@ class ParallelSteps:
         if self._any_went_on:  # undo what these ranks have changed since
             self.means.together(lambda: make_equal(self._session, self._state, (not went_on,)))
         for best in self._best:
+            if went_on:
+                forget_given(best)
             self.means.together(partial(share_best, self._session, best, self._protocol.version))
         self.n_void = 0
         for sampler in self._samplers:

@@ -109,7 +109,7 @@ def validated(loss, running_mean):
 
 @pytest.mark.variants("all")
 @pytest.mark.parametrize(
-    ("loss", "running_mean", "n_notices", "n_hints"), [(1.05, 1.0, 0, 0), (1.2, 1.0, 1, 1), (1.01, 0.0, 1, 0)]
+    ("loss", "running_mean", "n_notices", "n_hints"), [(1.2, 1.0, 0, 0), (1.3, 1.0, 1, 1), (1.01, 0.0, 1, 0)]
 )
 def test_only_other_statistics_explain_a_small_difference(capsys, loss, running_mean, n_notices, n_hints):
     best = validated(1.0, 0.0)
@@ -163,6 +163,22 @@ def test_the_loss_of_an_older_model_gets_no_notice(session, capsys, returns):
             session.comm.send(None, late)
         if (session.rank, n_own) == (late, 1):
             session.comm.recv(source=0)
+    parallel.finish()
+    assert "BestModel" not in session.comm.allreduce(capsys.readouterr().err)
+
+
+@pytest.mark.mpi(min_size=2)
+def test_a_loss_from_after_the_end_of_the_steps_gets_no_notice(session, capsys):
+    model = torch.nn.Linear(1, 1)
+    average, optimizer = torch.optim.swa_utils.AveragedModel(model), torch.optim.SGD(model.parameters(), 0.1)
+    best = BestModel(average)
+    parallel = DataParallel(model, optimizer, average, best, wait=True, comm=session.comm.plain)
+    for _ in range(2 if session.rank == 0 else 3):  # the third step is void, but moves the average
+        optimizer.zero_grad()
+        model(torch.ones(1)).backward()
+        optimizer.step()
+        average.update_parameters(model)
+    best.update(average.module.bias.item(), 0)
     parallel.finish()
     assert "BestModel" not in session.comm.allreduce(capsys.readouterr().err)
 
