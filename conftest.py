@@ -5,7 +5,8 @@ from importlib.util import find_spec
 import pytest
 
 # Without torch or lightning the modules that import it have no examples to collect.
-collect_ignore_glob = [] if find_spec("torch") else ["goco_mpi/torch/*", "benchmarks/network_t*"]
+WITH_TORCH = ["goco_mpi/torch/*", "benchmarks/network_timing.py", "benchmarks/large_state_loops.py"]
+collect_ignore_glob = [] if find_spec("torch") else WITH_TORCH
 collect_ignore = [] if find_spec("lightning") else ["goco_mpi/torch/lightning_strategy.py"]
 # A failed build leaves these in place of the extensions.
 collect_ignore += ["goco_mpi/compute/_kernels.py", "goco_mpi/data/_text.py"]
