@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from goco_mpi.record.result import Result
     from goco_mpi.sums import partial_mean, standby_sum
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 _CORES_AT_IMPORT = frozenset(os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else ())  # see mpi/binding.py
 

@@ -1,4 +1,4 @@
-# goco jobscript kubernetes experiments/train.toml --nodes 4 --cores 8 --memory 16G --container registry.example/goco:0.5.0 --time 00:30:00 --requeue
+# goco jobscript kubernetes experiments/train.toml --nodes 4 --cores 8 --memory 16G --container registry.example/goco:0.6.0 --time 00:30:00 --requeue
 apiVersion: kubeflow.org/v2beta1
 kind: MPIJob
 metadata:
@@ -19,7 +19,7 @@ spec:
           activeDeadlineSeconds: 2400 # the run stops by itself before; 600 s are for the start
           containers:
           - name: launcher
-            image: "registry.example/goco:0.5.0"
+            image: "registry.example/goco:0.6.0"
             workingDir: /work
             volumeMounts:
             - name: work
@@ -95,7 +95,7 @@ spec:
         spec:
           containers:
           - name: worker
-            image: "registry.example/goco:0.5.0"
+            image: "registry.example/goco:0.6.0"
             workingDir: /work
             volumeMounts:
             - name: work

@@ -2,7 +2,7 @@
 schema_version: 1
 
 context:
-  version: 0.5.0
+  version: 0.6.0
 
 package:
   name: goco-mpi

@@ -11,7 +11,7 @@ class PyGocoMpi(PythonPackage):
     license("MIT")
 
     # It has no URL: spack develop builds it from a clone (docs/installing.md).
-    version("0.5.0")
+    version("0.6.0")
 
     variant("report", default=True, description="Pictures and pages of finished runs")
 
