@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -12,13 +12,13 @@ from goco_mpi.config.schema import ModelConfig, RunConfig, is_own_model, replace
 from goco_mpi.errors import InputError
 
 EDITION_OF_OWN_MODELS = 4
-"""Their default edition, which is the first one that has them."""
+"""Default edition of an experiment with a model of the user."""
 MAX_AGE = 2
-"""Their default of ``method.max_age``. A gradient of the user cannot be interrupted, so the message of a slow rank
+"""Default of ``method.max_age`` for such a model. Its gradient cannot be interrupted, so the message of a slow rank
 grows old, and holds the others back. With a lower limit, short delays would keep the ranks from mixing."""
 USED_KEYS = "model.kind", "model.arguments", "model.checksum", "data.partition", "data.shards"
 FILLED_IN = "model.refit", "data.max_categories", "data.table_rules"
-"""The keys without effect that the package itself may change."""
+"""Keys that are not refused for such a model, because the package may fill them in."""
 
 
 def is_used(key: str) -> bool:
@@ -72,10 +72,10 @@ def _unused_keys(config: RunConfig) -> Iterator[str]:
     yield from (key for key, value in others.items() if value)
 
 
-def with_short_max_age(config: RunConfig, given: Collection[str]) -> RunConfig:
+def with_short_max_age(config: RunConfig, given: Mapping[str, Any]) -> RunConfig:
     """Give GOCO with copies `MAX_AGE`, unless the ``given`` options of the method say otherwise."""
     has_copies = config.placement.replication != 1 and config.placement.kind != "uncoded"
-    is_chosen = not {"late_messages", "max_age", "age_grows"}.isdisjoint(given)
+    is_chosen = "max_age" in given or given.get("age_grows") or given.get("late_messages", "use_older") != "use_older"
     if not (config.model.is_own and config.method.kind == "goco" and has_copies) or is_chosen:
         return config
     return replace(config, method=replace(config.method, max_age=MAX_AGE))

@@ -324,7 +324,8 @@ def resolve_paths(raw: dict[str, Any], base: Path) -> None:
     """
     if has_own_model(raw):
         file, _, function = raw["model"]["kind"].rpartition(":")
-        if os.path.isfile(base / file):  # noqa: PTH113
+        # Sweeps and reports compare this name, so it must not depend on how the current directory was spelled.
+        if os.path.isfile(base / file) and not base.samefile("."):  # noqa: PTH113
             raw["model"]["kind"] = f"{base / file}:{function}"
     for section, key in (("data", "source"), ("data", "target"), ("simulate", "trace"), ("topology", "matrix")):
         table = raw.get(section)

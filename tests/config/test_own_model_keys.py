@@ -29,6 +29,17 @@ def test_only_goco_with_copies_has_a_short_max_age(read):
     assert parse_config({"edition": 4, "method": {"kind": "goco"}}).method.max_age == 30
 
 
+@pytest.mark.parametrize("key", ["method.late_messages=use_older", "method.age_grows=false"])
+def test_stating_a_default_keeps_the_short_max_age(read, key):
+    assert read(key) == read()
+
+
+def test_spelling_of_the_experiments_path_changes_no_key(read, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    configs = [read_config(path, quiet=True) for path in ("e.toml", tmp_path / "e.toml", f"../{tmp_path.name}/e.toml")]
+    assert {config.model.kind for config in configs} == {"net.py:build"}
+
+
 def test_model_beside_the_experiment_comes_first(read, tmp_path, monkeypatch):
     (tmp_path / "other").mkdir()
     (tmp_path / "other/net.py").touch()
