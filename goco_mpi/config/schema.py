@@ -94,7 +94,7 @@ class ModelConfig(Table, frozen=True):
     arguments: dict[_Name, _Argument | tuple[_Argument, ...]] = {}  # noqa: RUF012 - msgspec copies it
     """Keyword arguments for the function of a model of your own, such as ``{width = 64}``."""
     checksum: str | None = None
-    """That of the function's file, and of the files beside it that it imports. It is filled in, so that sweeps and
+    """Checksum of the model's file, and of the files beside it that it imports. goco fills it in, so that sweeps and
     resumed runs notice a change."""
 
     @property
@@ -189,7 +189,8 @@ NODE_KEYS = ("placement.ranks_per_node", "placement.nodes")
 
 
 DEFAULT_WAIT_S = 3600.0
-"""``goco init`` writes no table ``[stop]`` for other methods than ``lbfgs``, as scripts append their own."""
+"""Default of ``stop.sum_wait_s`` from edition 4 on, except with ``lbfgs``. For the other methods ``goco init`` writes
+no table ``[stop]``, as scripts append their own."""
 
 
 class StopConfig(Table, frozen=True):
@@ -285,8 +286,9 @@ class RunConfig(Table, frozen=True):
     checkpoint: CheckpointConfig = CheckpointConfig()
     edition: Annotated[int, unit("version"), msgspec.Meta(ge=FIRST_EDITION, le=EDITION)] = FIRST_EDITION
     """Selects a set of defaults. ``goco init`` writes the newest. From edition 2 on, large jobs need less time and
-    memory, and have other test rows. Edition 3 gives better models of tables. With edition 4, a large job of
-    gossip ends sooner, and the copies of its shards are on different hosts. A model of your own has 4 by default."""
+    memory, and have other test rows. Edition 3 gives better models of tables. With edition 4, large jobs of
+    ``lbfgs`` and of gossip end sooner. Gossip then keeps the copies of a shard on different hosts, and waits at most an
+    hour for a rank. A model of your own has 4 by default."""
     check: CheckConfig = CheckConfig()
 
     @property

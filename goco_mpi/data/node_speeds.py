@@ -55,8 +55,7 @@ def deal_for_files(
 ) -> PieceHolders:
     """Return the holders for files of this size. Collective; it goes on without ranks that hold it up.
 
-    If the deal ``is_rough``, differences that may be chance count as none. To confirm them would take longer than they
-    gain in the reading alone.
+    With ``is_rough``, small differences in speed are ignored, as confirming them would take longer than it saves.
     """
     if not equal.can_be_dealt or not is_worth_timing(n_bytes, ranks.size):
         return equal

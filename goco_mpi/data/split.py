@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 PARTITIONS_BY_TARGET = ("by_label", "dirichlet", "dirichlet_equal")
 """Values of ``data.partition`` for which `split` needs the targets."""
 MAX_NAMED_SITES = 100
-"""Of one shard. A column of users may have millions of values."""
+"""Largest number of values of the partition column that the record lists for one shard."""
 SPAN_ROWS = 1 << 16
 """From edition 2 on, each span of so many rows draws its own test rows. A smaller source has those of edition 1."""
 

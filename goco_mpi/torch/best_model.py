@@ -38,7 +38,7 @@ class GivenLoss(NamedTuple):
 
 
 class BestNote(NamedTuple):
-    """What a rank tells the others about its `BestModel`.
+    """The state of a rank's `BestModel` that is sent with each gradient.
 
     Attributes
     ----------

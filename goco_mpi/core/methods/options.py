@@ -58,9 +58,9 @@ class ScheduleOptions(MethodOptions, frozen=True, kw_only=True):
     warmup_rounds: Annotated[Rounds, msgspec.Meta(ge=0, le=2**31)] = 0
     """Rounds in which the learning rate rises in equal steps to its full value."""
     decay_at: tuple[Annotated[Rounds, COUNT], ...] = ()
-    """Rounds from each of which on the learning rate is multiplied by ``decay_factor``, such as [400, 500]."""
+    """Rounds at which the learning rate is multiplied by ``decay_factor``, such as [400, 500]."""
     decay_factor: Annotated[Number, FRACTION] = 0.1
-    """The factor of ``decay_at``."""
+    """Factor on the learning rate at each round in ``decay_at``."""
 
 
 class DescentOptions(ScheduleOptions, frozen=True):
@@ -132,6 +132,6 @@ class GossipOptions(DeadlineOptions, frozen=True):
     messages."""
     max_age: Annotated[Rounds, msgspec.Meta(ge=0, le=2**31), only_with("method.late_messages", "use_older")] = 30
     """Rounds after which a neighbour's parameters are no longer used. ``age_grows`` may replace the default. For a
-    model of your own, ``goco`` with copies has 2."""
+    model of your own, the default of ``goco`` with copies is 2."""
     mixing_matrix: MixingMatrix = "metropolis"
     """Weights of the neighbours: ``metropolis``, or ``lazy_metropolis`` with half of these."""

@@ -23,9 +23,10 @@ from goco_mpi.data.tables.csv_layout import cells_of, is_value
 COMPARED = 200
 """The most lines of a cell, cells of two lines, and words of a column that are examined."""
 FEW_LINES, ROWS_PER_WORD = 10, 20
-"""So few lines must have the known words of a column in which each has so many rows."""
+"""A quoted cell of up to `FEW_LINES` lines gets stricter checks. A column has few words if each occurs in
+`ROWS_PER_WORD` rows on average."""
 LINES_PER_FAULT = 4
-"""One of so many lines between stray quotes may be no row."""
+"""At most one in this many lines between stray quotes may have a wrong number of cells."""
 AMONG_BREAKS = 4
 """Values that a cell must share with rows if other cells have line breaks, too. In prose, fewer match by chance."""
 IN_PROSE = ",; "

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 EXIT_GRACE_S = 5
 """Time in which the other ranks may end by themselves after one has exited with an error."""
 SAVING_GRACE_S = 600
-"""That time in `exit_with_others`."""
+"""Seconds that the other ranks get to save their results after `exit_with_others`."""
 
 
 class _Process:
