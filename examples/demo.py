@@ -11,7 +11,7 @@ preconditioner. A pass for a Hessian lasts longer by its cost, and a gradient of
 from __future__ import annotations
 
 import argparse
-import shutil
+import math
 import subprocess
 import sys
 import time
@@ -24,7 +24,10 @@ from goco_mpi.config.reading import read_config
 from goco_mpi.errors import GocoError
 from goco_mpi.pieces.piece_holders import default_n_pieces
 from goco_mpi.record import status_files
-from goco_mpi.record.run_directory import read_run
+from goco_mpi.record.run_directory import RunRecord, read_run
+from goco_mpi.report.console import UNKNOWN, print_table
+from goco_mpi.report.curves import cost_to, percent
+from goco_mpi.report.run_report import median_rate
 from goco_mpi.simulate.simulated_rounds import Simulation
 
 HERE = Path(__file__).resolve().parent
@@ -35,10 +38,10 @@ PADDING = 8.0
 """Shortest time of a gradient, as a multiple of the processor time of a round on all ranks."""
 TIMED_ROUNDS = 20
 LINES = {
-    "allreduce, which waits for the slow node": "#0072b2",
-    "GOCO with our momentum": "#d55e00",
+    "allreduce (waits)": "#0072b2",
+    "GOCO": "#d55e00",
     "exact GOCO": "#cc79a7",
-    "default method": "#009e73",
+    "exact sum (default)": "#009e73",
 }
 """Label and color of each variant."""
 LEAST_ERROR = 1e-12
@@ -73,27 +76,47 @@ def follow(process: subprocess.Popen[bytes], out: Path, bars: Progress) -> None:
     bars.update(task, total=1, completed=1, state="ended")
 
 
-def draw(runs: list[Path], path: Path) -> None:
+def print_comparison(runs: list[RunRecord]) -> None:
+    """Print one row for each run, with its speed relative to the first."""
+    times_s = [cost_to(run.history, "wall_s", REPORTED_GAP) for run in runs]
+    rows = [
+        [
+            label,
+            f"{time_s:.2f} s" if math.isfinite(time_s) else "not reached",
+            f"{times_s[0] / time_s:.1f}" if math.isfinite(times_s[0] + time_s) else UNKNOWN,
+            percent(median_rate(run, "wait_s")),
+            percent(run.run["result"]["suboptimality"]),
+            run.score_text or UNKNOWN,
+        ]
+        for label, run, time_s in zip(LINES, runs, times_s, strict=True)
+    ]
+    titles = ["method", f"time to {percent(REPORTED_GAP)}", "speed-up", "waiting", "final error", "test score"]
+    print_table(titles, rows, n_texts=1)
+    print("The error is the distance of the loss from its optimum, relative to the start.")
+    print("Gradients are padded by sleep: the times show how the methods wait, not how fast they compute.")
+
+
+def draw(runs: list[RunRecord], path: Path) -> None:
     """Draw the remaining error of the runs over their time."""
     from matplotlib.figure import Figure
 
     figure = Figure(figsize=(8.0, 4.5), layout="constrained")
     axes = figure.subplots()
     for run, (label, color) in zip(runs, LINES.items(), strict=True):
-        history = read_run(run).history
-        seconds, error = np.array(history["wall_s"]), np.maximum(history["suboptimality"], LEAST_ERROR)
+        seconds, error = run.history["wall_s"], np.maximum(run.history["suboptimality"], LEAST_ERROR)
         axes.semilogy(seconds, error, color=color, linewidth=2.0, label=label)
-    axes.set(xlabel="seconds", ylabel="remaining error", title="Training while one of the nodes is ten times slower")
+    axes.set(
+        xlabel="seconds", ylabel="remaining error", title="One rank is ten times slower (gradients padded by sleep)"
+    )
     axes.set_xlim(left=0.0)
-    figure.legend(frameon=False, loc="outside lower center", ncols=2)
+    figure.legend(frameon=False, loc="outside lower center", ncols=4)
     axes.grid(alpha=0.3)
     axes.spines[["top", "right"]].set_visible(False)
     figure.savefig(path, dpi=120)
-    print(f"figure in {path}")
 
 
-def main() -> int:
-    """Run the comparison; return the exit code."""
+def main() -> None:
+    """Run the comparison."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--mpiexec", default="mpiexec")
     parser.add_argument("-n", type=int, default=8, help="ranks")
@@ -117,16 +140,15 @@ def main() -> int:
     print("GOCO runs with momentum and a preconditioner, our additions to the paper's method", flush=True)
     chosen = variants(options.experiment, options.n)
     with Progress(TextColumn("{task.description:>13}"), BarColumn(), TextColumn("{task.fields[state]}")) as bars:
-        runs = [launch(name, overrides, bars) for name, overrides in chosen.items()]
+        runs = [read_run(launch(name, overrides, bars)) for name, overrides in chosen.items()]
     print()
-    goco = shutil.which("goco", path=str(Path(sys.executable).parent)) or "goco"
-    code = subprocess.run([goco, "report", *map(str, runs), "--gap", str(REPORTED_GAP)]).returncode
-    draw(runs, options.out / "loss.png")
-    return code
+    print_comparison(runs)
+    draw(runs, figure := options.out / "loss.png")
+    print(f"The figure is {figure}. For your own data, follow docs/tutorial.md.")
 
 
 if __name__ == "__main__":
     try:
-        sys.exit(main())
+        main()
     except GocoError as error:
         sys.exit(f"demo: {error}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import json
 import os
 import subprocess
@@ -48,11 +49,20 @@ def test_the_demo_runs_and_compares(mpiexec: list[str], tmp_path: Path) -> None:
         timeout=120,
     )
     assert ended.returncode == 0, ended.stdout + ended.stderr
-    names = {"allreduce", "goco", "exact_goco", "default_lbfgs"}
+    names = ["allreduce", "goco", "exact_goco", "default_lbfgs"]
     assert {path.name for path in (tmp_path / "demo").iterdir()} == {*names, "loss.png"}
-    for name in names:
+    lines = ended.stdout.splitlines()
+    rows = [[cell.strip() for cell in line.split("│")[1:-1]] for line in lines if line.startswith("│")]
+    assert max(map(len, lines)) <= 100
+    assert lines[-4].startswith("└")
+    assert "padded by sleep" in lines[-2]
+    for name, row in zip(names, rows, strict=True):
         document = json.loads((tmp_path / "demo" / name / "run.json").read_text())
         assert document["environment"]["n_ranks"] == 4
         assert document["result"]["loss"] < document["result"]["loss_start"]
-        assert name.replace("_", " ") in ended.stdout
-    assert "times as fast" in ended.stdout
+        with (tmp_path / "demo" / name / "history.csv").open() as file:
+            reached = [one for one in csv.DictReader(file) if float(one["suboptimality"]) <= 1e-3]
+        assert row[1] == (f"{float(reached[0]['wall_s']):.2f} s" if reached else "not reached")
+        assert row[-1] == f"accuracy {100 * document['result']['test_score']:.1f} %"
+    assert [row[0] for row in rows] == ["allreduce (waits)", "GOCO", "exact GOCO", "exact sum (default)"]
+    assert rows[0][2] == "1.0"
