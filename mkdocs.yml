@@ -51,15 +51,17 @@ markdown_extensions:
 nav:
   - Guides:
       - index.md
+      - GOCO:
+          - The idea and a round: gossip.md
+          - A model of your own: own-model.md
+          - Straggler and scaling studies: studies.md
       - With a file:
           - First run: tutorial.md
           - First cluster job: first-job.md
-          - Size and failures of a job: job-size.md
+          - The size of a job: job-size.md
       - With arrays: arrays.md
       - With PyTorch: torch.md
-      - Studying GOCO:
-          - The idea and a round: gossip.md
-          - Straggler and scaling studies: studies.md
+      - When a node is slow or fails: slow-nodes.md
   - Look up:
       - Begin:
           - Install: installing.md
@@ -80,12 +82,11 @@ nav:
           - "Slurm, PBS, LSF": clusters.md
           - Kubernetes: kubernetes.md
           - Watch and stop a run: watching.md
-          - Checkpoints and failures: failures.md
+          - Checkpoints: checkpoints.md
           - Rendered job scripts: jobscripts.md
       - Python:
           - The estimators: scikit-learn.md
           - PyTorch in detail: torch-details.md
-          - A model of your own: own-model.md
           - An objective of your own: own-objective.md
           - Sums without waiting: standby-sum.md
           - Gradients without waiting: partial-mean.md
@@ -105,8 +106,6 @@ nav:
       - Glossary: glossary.md
   - Evidence:
       - Performance: performance.md
-      - What still waits: waiting.md
-      - Guarantees: guarantees.md
       - Limits: limits.md
   - Project:
       - contributing.md

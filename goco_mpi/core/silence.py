@@ -7,6 +7,9 @@ judges, as news from further away is old in a calm run too. It marks the rank in
 which carries the mark to all others. A rank that can only be reached through silent ones is silent as well.
 
 If a shard would have no holder left, a growing limit is at least `LONG_GAP`: old messages are then better than none.
+
+With a fixed ``method.max_age``, the holders take over at that age, but not before `MIN_GAP` rounds. With a schedule
+they also wait twice the time that news needs to reach all ranks. With one replica or stated rates, they never do.
 """
 
 from __future__ import annotations

@@ -1,6 +1,11 @@
 """Time the nodes before they load or fit large data, and deal out the pieces by these times.
 
 All ranks get the same numbers, and so make the same deal. `goco_mpi.pieces.deal` has its rules.
+
+The parts stay equal if the data are small, if ranks share cores, and with ``GOCO_EQUAL_PARTS=1``. A deal also needs
+replicas, two shards per rank, and a source that all ranks read. A run has none with ``record.optimum``,
+``inject.freezes`` or shards of unequal size, and a fit has none with ``distributed=True``. Rows only move within a
+group of ranks.
 """
 
 from __future__ import annotations

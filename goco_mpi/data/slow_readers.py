@@ -1,7 +1,17 @@
 """Find the ranks without which the loading is faster, and the other holders that take their pieces.
 
 The deal shows slow processors before a source is opened, and the ranks compare their reading afterwards. All get the
-same numbers, and so decide alike.
+same numbers, and so decide alike. A silent rank is bypassed too, and one that gets errors from its disk.
+
+The loading still waits for a rank in these cases:
+
+- Its shards have no other holder, or the run has ``record.optimum`` or ``inject.freezes``.
+- The method needs it: an allreduce, a master, a fit with ``solver="goco"``, and gossip whose holders do not take over
+  or that waits for all messages. So does gossip with an automatic learning rate and no preconditioner, or with a
+  checkpoint that lacks a rank.
+- It is a slow rank 0 that reads alone, or a silent rank 0 whose files the next rank does not see.
+- It is sending the others a checkpoint.
+- No majority would remain, as when one of three ranks stops after another was bypassed.
 """
 
 from __future__ import annotations

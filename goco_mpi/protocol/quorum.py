@@ -5,6 +5,11 @@ quorums share a rank, also across failures, and the later one knows what the ear
 
 No rule can keep that when more than half of the voters have failed, as these may have decided alone. The quorum is then
 *lost*. A protocol must then show in another way that it undoes no decision, or end the job.
+
+Exact sums have up to five voters with two replicas, and seven with three. A host with less than half of the ranks has
+less than half of the voters. In a loop all ranks vote. If its quorum is lost, it ends with an error if its coordinator
+was late, was left out, or lacks the last mean. Otherwise it prints a notice, and assumes that the failed ranks have
+made no step without the coordinator.
 """
 
 from __future__ import annotations

@@ -86,8 +86,13 @@ def test_folders_in_the_navigation_are_replaced_by_their_pages() -> None:
     start, methods, more = hooks.on_config(config).nav
     assert start == {"Start": ["index.md"]}
     assert methods["Methods"][0] == "methods/README.md"
-    assert {f"methods/{kind}.md" for kind in method_kinds()} == set(methods["Methods"][1:])
+    assert methods["Methods"][1:] == [f"methods/{name}.md" for name in ("baselines", "goco", "goco_exact", "lbfgs")]
     assert "adr/0018-checkpoints.md" in more["More"][0]["Decisions"]
+
+
+def test_every_method_has_a_page_or_a_section_of_the_baselines() -> None:
+    folder = ROOT / "docs" / "methods"
+    assert set(method_kinds()) <= {page.stem for page in folder.glob("*.md")} | anchors(folder / "baselines.md")
 
 
 def test_every_command_is_in_the_reference_with_its_purpose() -> None:

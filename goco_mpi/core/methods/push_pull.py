@@ -20,6 +20,7 @@ A worker that stands still would keep its old m_j in the sum, and swallow its pa
     a_ik = c / (holders of shard k that are not silent)      with the largest c for which no weight grows
 
 The optimum does not depend on c. Larger weights would make steps that are stable without a silent worker oscillate.
+Nobody takes over without copies, or if ``[inject]`` has a worker that never finishes.
 
 References
 ----------

@@ -1,4 +1,14 @@
-"""End the job: finalize MPI if all ranks are there, and otherwise abort or exit, as a finalize waits for all."""
+"""End the job: finalize MPI if all ranks are there, and otherwise abort or exit, as a finalize waits for all.
+
+Some cases remain open:
+
+- A rank may stop while MPI makes a communicator, or after the last meeting. With a timeout, the job then ends without
+  naming it, with the code 75 or by SIGALRM. That signal also ends a healthy job whose shutdown takes 9 s longer than
+  the timeout.
+- If a program only uses communicators of some ranks, one group's abort waits for the others under ``mpiexec``, but not
+  under ``srun``. With ULFM, the job may hang instead.
+- With ULFM, a job hangs after an exception if three or more ranks are unresponsive, or make no call on all ranks.
+"""
 
 from __future__ import annotations
 

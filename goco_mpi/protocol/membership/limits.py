@@ -1,4 +1,8 @@
-"""The table of the time limits of all waits, by their phase. ``docs/waiting.md`` shows it."""
+"""The timeouts of the waits for a silent or stuck rank, by their phase.
+
+Time in which the whole job was suspended does not count. Three waits have no timeout: the start of MPI, the first
+call of a program, and the wait for the exit of other groups of ranks (`goco_mpi.mpi.membership.roll_call`).
+"""
 
 from __future__ import annotations
 

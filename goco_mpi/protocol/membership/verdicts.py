@@ -14,9 +14,13 @@ r"""Decide when a job goes on without a rank, and when it ends.
                       v
                    excluded
 
-A rank in the program's own code is working, however long that takes. A minority may itself be cut off from the network.
-It only decides if the directory of the job shows that the silent ranks have stopped. `roster` has the states, and
-`limits` the times. Before the rounds, `attempts` go on without a rank that may join later.
+A rank in the program's own code, a callback or an observer is working, however long that takes. It can be stuck in the
+user's objective. `roster` has the states, and `limits` the timeouts. Before the rounds, `attempts` go on without a rank
+that may join later.
+
+Of two equal halves, that with the lowest rank is the majority. A minority may itself be cut off from the network. It
+only decides if the directory of the job shows that the silent ranks have stopped. If the network splits a job without a
+directory, two equal halves both continue, and a smaller minority waits without a limit.
 """
 
 from __future__ import annotations

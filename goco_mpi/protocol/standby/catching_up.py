@@ -7,6 +7,8 @@ moment. It then takes the same steps as all others, which change nothing for it.
 A spare may always be behind, and only its team can give it a state in slices. So after a deal, the past beyond the
 budget goes into a *reserve* until the late rank has its state. If the team freezes before that, it repeats the steps.
 
+If all other ranks of its team have failed, no rank has that state. All ranks then return to the last whole state.
+
 A rank also asks for the last state of a solver that has ended on another rank, unless it reaches this end soon. It goes
 on with its own sum while it asks, as the other rank may be frozen.
 """
