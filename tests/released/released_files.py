@@ -40,6 +40,9 @@ class Release:
         )
         self.fit_directories = sorted({name.split("/")[1] for name in self.contents if name.startswith("fits/")})
 
+    def has(self, directory):
+        return any(name.startswith(f"{directory}/") for name in self.contents)
+
     def method_of(self, run):
         return json.loads(self.contents[f"{run}/run.json"])["config"]["method"]["kind"]
 
@@ -58,6 +61,7 @@ UNFINISHED = [f"{run}-unfinished" for run in ("default", "first_edition", "searc
 WITH_EDITIONS = Release("0.3.0", ["stopped", "resumed", "warm", *UNFINISHED])
 WITH_REFIT = Release("0.4.0", ["stopped", "resumed", "warm", *UNFINISHED])
 WITH_DEALS = Release("0.5.0", ["stopped", "resumed", "warm", "dealt", *UNFINISHED])
+WITH_OWN_MODELS = Release("0.6.0", ["stopped", "resumed", "warm", "dealt"])
 
 
 def check_predictions(release, run, capsys):

@@ -20,6 +20,7 @@ from released_files import (
     UNFINISHED,
     WITH_DEALS,
     WITH_EDITIONS,
+    WITH_OWN_MODELS,
     WITH_PATHS,
     WITH_REFIT,
     Release,
@@ -35,9 +36,8 @@ from goco_mpi import load_model, train
 
 pytestmark = pytest.mark.filterwarnings("ignore:The best", "ignore::sklearn.exceptions.InconsistentVersionWarning")
 
-RELEASES = {release.name: release for release in (WITH_PATHS, WITH_EDITIONS, WITH_REFIT, WITH_DEALS)}
+RELEASES = {release.name: release for release in (WITH_PATHS, WITH_EDITIONS, WITH_REFIT, WITH_DEALS, WITH_OWN_MODELS)}
 of_all_releases = pytest.mark.parametrize("release", RELEASES, indirect=True)
-from_0_3_0_on = pytest.mark.parametrize("release", list(RELEASES)[1:], indirect=True)
 
 
 def for_each(argument: str, values: Callable[[Release], Iterable[str]]) -> pytest.MarkDecorator:
@@ -99,6 +99,10 @@ def simulable(release: Release) -> list[str]:
     """Return the repeatable runs that have one fit, as a simulation has."""
     runs = [run for run in repeatable(release) if not run.startswith(("path", "search"))]
     return [run for run in runs if "refit" not in release.result_of(run)]
+
+
+def fits_of_three_ranks(release: Release) -> list[str]:
+    return [name for name in OF_THREE_RANKS if release.has(f"fits3/{name}")]
 
 
 @pytest.fixture(scope="module")
@@ -247,13 +251,12 @@ def check_continued(release: Release, name: str) -> None:
 
 
 @pytest.mark.variants(5)
-@pytest.mark.parametrize("name", OF_THREE_RANKS)
-@from_0_3_0_on
+@for_each("name", fits_of_three_ranks)
 def test_a_fit_of_three_ranks_continues_in_one_process(release: Release, name: str) -> None:
     check_continued(release, name)
 
 
-@pytest.mark.parametrize("release", [WITH_REFIT.name, WITH_DEALS.name], indirect=True)
+@pytest.mark.parametrize("release", [WITH_REFIT.name, WITH_DEALS.name, WITH_OWN_MODELS.name], indirect=True)
 def test_a_stored_run_keeps_its_standard_errors(release: Release) -> None:
     errors = load_model("errors").coef_table()["standard_error"]
     np.testing.assert_allclose(errors, release.expected["standard errors"], rtol=1e-9)
@@ -284,15 +287,13 @@ class TestOnThreeRanks:
 
     @pytest.mark.medium
     @pytest.mark.variants("all")
-    @pytest.mark.parametrize("out", UNFINISHED)
-    @from_0_3_0_on
+    @for_each("out", lambda release: filter(release.has, UNFINISHED))
     def test_an_unfinished_run_gets_more_rounds(self, release: Release, out: str, rank: int) -> None:
         self.check_resumed(release, out, out.removesuffix("-unfinished"), rank)
 
     @pytest.mark.medium
     @pytest.mark.variants(3)
-    @pytest.mark.parametrize("name", OF_THREE_RANKS)
-    @from_0_3_0_on
+    @for_each("name", fits_of_three_ranks)
     def test_a_fit_of_three_ranks_continues(self, release: Release, name: str, rank: int) -> None:
         check_continued(release, name)
 

@@ -8,7 +8,7 @@ import pytest
 from public_interface import accepts_old_calls
 
 
-@pytest.fixture(params=["0.1.0", "3e35bb6", "0.2.0", "0.3.0", "0.4.0", "0.5.0"])
+@pytest.fixture(params=["0.1.0", "3e35bb6", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"])
 def released(request):
     return json.loads(Path(__file__).with_name(f"interface-{request.param}.json").read_text())
 

@@ -1,18 +1,24 @@
-"""The files of a loop that the releases wrote (released/**/loop.py.txt) are reported and continued."""
+"""The files of loops and modules that the releases wrote (released/**/*.py.txt) are reported and continued."""
 
 import itertools
 import json
 import pickle
+import runpy
 from pathlib import Path
 from typing import Any
 
 import pytest
+from resumed_runs import resumed_in
 
-from goco_mpi import InputError
+from goco_mpi import InputError, train
 from goco_mpi.cli.main import main
+from goco_mpi.record.run_directory import read_run
+from goco_mpi.simulate.replay_run import replay
 
 FILES = Path(__file__).with_name("released")
 LATER = [FILES / "0.2.0", FILES / "0.3.0", FILES / "0.4.0", FILES / "0.5.0"]
+WITH_MODULES = FILES / "0.6.0"
+"""The states of its loops are those of 0.5.0."""
 RELEASES = ["0.1.0", *(files.name for files in LATER)]
 of_later_releases = pytest.mark.parametrize("files", LATER, ids=lambda files: files.name)
 
@@ -103,7 +109,7 @@ def test_a_released_checkpoint_of_lightning_continues_its_epoch(files: Path, ses
     assert module.layer.weight.item() == pytest.approx(expected["weight"], rel=1e-5)
 
 
-@of_later_releases
+@pytest.mark.parametrize("files", [*LATER, WITH_MODULES], ids=lambda files: files.name)
 def test_released_classes_keep_their_import_paths_and_signatures(files: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("lightning")
     monkeypatch.syspath_prepend(FILES.parents[1] / "released")
@@ -136,3 +142,41 @@ def test_a_best_model_and_random_shards_continue():
     sampler.attach(1, 3)
     sampler.load_state_dict(saved["sampler"])
     assert list(itertools.islice(sampler, 8)) == saved["drawn"]
+
+
+@pytest.fixture
+def module_runs(tmp_path, monkeypatch):
+    """Work among the runs of a `Classifier`."""
+    pytest.importorskip("torch")
+    monkeypatch.syspath_prepend(FILES.parents[1] / "released")
+    from released_files import unpack
+
+    unpack(WITH_MODULES / "module.tar.xz", tmp_path)
+    monkeypatch.chdir(tmp_path)
+
+
+def assert_released_outputs(run):
+    import torch
+
+    from goco_mpi.torch import load_run
+
+    outputs = load_run(runpy.run_path("net.py")["layers"](5), run)(torch.eye(4))
+    torch.testing.assert_close(outputs, torch.tensor(json.loads(Path("outputs.json").read_text())), rtol=0, atol=1e-4)
+
+
+@pytest.mark.usefixtures("module_runs")
+def test_a_released_run_of_a_module_loads_and_replays():
+    assert_released_outputs("whole")
+    replayed = replay(read_run(Path("whole")), model="net.py:build")
+    assert replayed.differences.max() < 1e-4  # each processor rounds float32 in its own way
+
+
+@pytest.mark.usefixtures("module_runs")
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.ranks(3)
+def test_a_released_checkpoint_of_a_module_resumes_to_its_outputs(session, monkeypatch):
+    monkeypatch.chdir(session.comm.bcast(Path.cwd()))
+    train("net.toml", out="stopped", resume=True)
+    if session.rank == 0:
+        assert resumed_in("stopped") == 4
+        assert_released_outputs("stopped")
