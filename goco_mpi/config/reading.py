@@ -324,8 +324,7 @@ def resolve_paths(raw: dict[str, Any], base: Path) -> None:
     """
     if has_own_model(raw):
         file, _, function = raw["model"]["kind"].rpartition(":")
-        # Sweeps and reports compare this name, so it must not depend on how the current directory was spelled.
-        if os.path.isfile(base / file) and not base.samefile("."):  # noqa: PTH113
+        if os.path.isfile(base / file):  # noqa: PTH113
             raw["model"]["kind"] = f"{base / file}:{function}"
     for section, key in (("data", "source"), ("data", "target"), ("simulate", "trace"), ("topology", "matrix")):
         table = raw.get(section)

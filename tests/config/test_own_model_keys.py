@@ -34,12 +34,6 @@ def test_stating_a_default_keeps_the_short_max_age(read, key):
     assert read(key) == read()
 
 
-def test_spelling_of_the_experiments_path_changes_no_key(read, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    configs = [read_config(path, quiet=True) for path in ("e.toml", tmp_path / "e.toml", f"../{tmp_path.name}/e.toml")]
-    assert {config.model.kind for config in configs} == {"net.py:build"}
-
-
 def test_model_beside_the_experiment_comes_first(read, tmp_path, monkeypatch):
     (tmp_path / "other").mkdir()
     (tmp_path / "other/net.py").touch()

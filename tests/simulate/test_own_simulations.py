@@ -3,6 +3,7 @@
 import csv
 import json
 import re
+from pathlib import Path
 from types import SimpleNamespace
 
 import numpy as np
@@ -19,6 +20,7 @@ from goco_mpi.mpi.run.gossip.driver import TimedGradientWork
 from goco_mpi.mpi.run.gossip.gossip_engine import _pause_s
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
+from goco_mpi.simulate.sweeps.sweep_file import read_sweep
 
 GOSSIP = ("goco", "dgd", "choco", "chebyshev", "exact_diffusion", "push_pull", "push_sum", "qg_momentum")
 ALL_ROWS = "method.batch_size=400"
@@ -80,6 +82,16 @@ def test_sampled_loss_is_recorded_and_printed_as_such(tmp_path):
 
 
 @pytest.mark.medium
+def test_sweep_takes_the_model_beside_its_base_experiment(tmp_path, monkeypatch):
+    own_models.write(tmp_path)
+    monkeypatch.chdir(tmp_path)
+    Path("studies").mkdir()
+    Path("studies/net.py").write_text("raise NotImplementedError")
+    Path("studies/s.toml").write_text('base = "../e.toml"\ngrid.seed = [0]')
+    (member,) = read_sweep(Path("studies/s.toml")).members
+    assert member.config.model.file_and_function[0].samefile("net.py")
+
+
 def test_sweep_repeats_only_the_runs_of_an_edited_model(tmp_path):
     own_models.write(tmp_path, "import width_of_net")
     (tmp_path / "width_of_net.py").write_text("")
