@@ -23,7 +23,8 @@ def run(options: argparse.Namespace) -> int:
             f"{found.tolerance:.2g}{', the possible effect of rounding' if found.tolerance > TOLERANCE else ''}"
         )
     if not all_agree:
-        raise RunError(
-            "A run and its replay differ. Its events or data were changed, or it was made by another version of goco."
-        )
+        causes = "Its events or data were changed, or it was made by another version of goco."
+        if options.model:
+            causes += " A model in float32 also differs by rounding on another kind of processor, or another PyTorch."
+        raise RunError(f"A run and its replay differ. {causes}")
     return 0

@@ -438,7 +438,7 @@ def check_same_experiment(
             )
     if "first_year" not in recorded["config"]["data"]:  # version 0.2.0 needed these keys to resume such a run
         free |= {"data.numbers", "data.categories", "data.missing", "data.first_year"}
-    for key in sorted(before.keys() | now.keys(), key=lambda key: (key != "method.kind", key)):
+    for key in sorted(before.keys() | now.keys(), key=lambda key: (key not in ("edition", "method.kind"), key)):
         if key.split(".")[0] in MAY_CHANGE or ".".join(key.split(".")[:2]) in free:
             continue
         if before.get(key) != now.get(key):

@@ -36,6 +36,9 @@ def test_run_with_dropout_resumes_and_replays(tmp_path, run, kind):
     assert f"accuracy {100 * accuracy:.1f} % on the test data" in printed
     assert "--model net.py:build" in goco(tmp_path, "replay", "out", code=2)
     assert "within" in goco(tmp_path, "replay", "out", "--model", "net.py:build")
+    params = tmp_path / "out" / "params.npy"
+    np.save(params, np.load(params) * (1.0 + 1e-7))
+    assert "another kind of processor" in goco(tmp_path, "replay", "out", "--model", "net.py:build", code=1)
 
 
 @pytest.mark.medium

@@ -186,6 +186,7 @@ def test_damaged_metadata_is_not_another_experiment(tmp_path: Path, text: str) -
     [
         ({"data": {"shards": 12}}, "data.shards was nothing. Got 12"),
         ({"seed": 1}, "seed was 0. Got 1"),
+        ({"edition": 4}, "edition was 1. Got 4"),
         ({"method": {"message_deadline_s": 0.5}}, "method.message_deadline_s was nothing. Got 0.5"),
         ({"topology": {"kind": "edges", "edges": [[0, 1], [1, 2]]}}, "topology.edges was"),
     ],
