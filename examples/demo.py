@@ -60,7 +60,7 @@ def variants(experiment: Path, n_ranks: int) -> dict[str, list[str]]:
         "allreduce": [*exact, "method.kind=lbfgs", "placement.replication=1"],
         "goco": [f"inject.work_s={work_s}"],
         "exact_goco": [*exact, "method.kind=goco_exact"],
-        "default_lbfgs": [*exact, "method.kind=lbfgs", f"data.shards={default_n_pieces(n_ranks)}"],
+        "exact_sum": [*exact, "method.kind=lbfgs", f"data.shards={default_n_pieces(n_ranks)}"],
     }
 
 
@@ -90,10 +90,11 @@ def print_comparison(runs: list[RunRecord]) -> None:
         ]
         for label, run, time_s in zip(LINES, runs, times_s, strict=True)
     ]
-    titles = ["method", f"time to {percent(REPORTED_GAP)}", "speed-up", "waiting", "final error", "test score"]
+    titles = ["method", f"time to {percent(REPORTED_GAP)} error", "speed-up", "idle", "final error", "test score"]
     print_table(titles, rows, n_texts=1)
     print("The error is the distance of the loss from its optimum, relative to the start.")
     print("Gradients are padded by sleep: the times show how the methods wait, not how fast they compute.")
+    print("Exact GOCO sends whole Hessians, and so only suits linear models of up to 1,000 parameters.")
 
 
 def draw(runs: list[RunRecord], path: Path) -> None:
@@ -119,7 +120,7 @@ def main() -> None:
     """Run the comparison."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--mpiexec", default="mpiexec")
-    parser.add_argument("-n", type=int, default=8, help="ranks")
+    parser.add_argument("-n", type=int, default=8, help="ranks, at least 4")
     parser.add_argument("--out", type=Path, default=Path("runs/demo"))
     parser.add_argument("--experiment", type=Path, default=HERE / "demo.toml")
     options = parser.parse_args()
@@ -136,9 +137,9 @@ def main() -> None:
             sys.exit(process.returncode)  # goco has said why
         return out
 
+    chosen = variants(options.experiment, options.n)
     print(f"{options.n} ranks; rank 3 is ten times slower, the others are held up now and then", flush=True)
     print("GOCO runs with momentum and a preconditioner, our additions to the paper's method", flush=True)
-    chosen = variants(options.experiment, options.n)
     with Progress(TextColumn("{task.description:>13}"), BarColumn(), TextColumn("{task.fields[state]}")) as bars:
         runs = [read_run(launch(name, overrides, bars)) for name, overrides in chosen.items()]
     print()

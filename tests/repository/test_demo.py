@@ -49,13 +49,13 @@ def test_the_demo_runs_and_compares(mpiexec: list[str], tmp_path: Path) -> None:
         timeout=120,
     )
     assert ended.returncode == 0, ended.stdout + ended.stderr
-    names = ["allreduce", "goco", "exact_goco", "default_lbfgs"]
+    names = ["allreduce", "goco", "exact_goco", "exact_sum"]
     assert {path.name for path in (tmp_path / "demo").iterdir()} == {*names, "loss.png"}
     lines = ended.stdout.splitlines()
     rows = [[cell.strip() for cell in line.split("│")[1:-1]] for line in lines if line.startswith("│")]
     assert max(map(len, lines)) <= 100
-    assert lines[-4].startswith("└")
-    assert "padded by sleep" in lines[-2]
+    assert lines[-5].startswith("└")
+    assert "padded by sleep" in lines[-3]
     for name, row in zip(names, rows, strict=True):
         document = json.loads((tmp_path / "demo" / name / "run.json").read_text())
         assert document["environment"]["n_ranks"] == 4
