@@ -187,7 +187,7 @@ type: $(READY)  ## mypy --strict
 
 docs: $(READY)  ## build the documentation into site/, and check its links
 	@$(call install,docs)
-	NO_MKDOCS_2_WARNING=1 $(BIN)/python -m mkdocs build --quiet --strict
+	NO_MKDOCS_2_WARNING=1 $(BIN)/python -m mkdocs build --strict
 
 package: $(READY)
 	@$(call install,package)

@@ -236,11 +236,19 @@ def on_files(files: Files, *, config: MkDocsConfig) -> Files:
     files.append(File.generated(config, "reference/command-line.md", content=commands_page()))
     for source, place in MOVED.items():
         files.append(File.generated(config, place, content=(ROOT / source).read_text()))
-    for example in sorted((ROOT / "examples").rglob("*.*")):
-        if example.suffix in (".py", ".toml"):
-            name = os.fspath(example.relative_to(ROOT))
-            files.append(File.generated(config, name, abs_src_path=os.fspath(example)))
+    for name in sorted(linked_code()):
+        files.append(File.generated(config, name, abs_src_path=os.fspath(ROOT / name)))
     return files
+
+
+def linked_code() -> set[str]:
+    """Return the programs, scripts and experiments of the repository to which a page links."""
+    pages = [*(ROOT / source for source in MOVED), *(ROOT / "docs").rglob("*.md")]
+    return {
+        (page.parent / target).resolve().relative_to(ROOT).as_posix()
+        for page in pages
+        for target in re.findall(r"\]\(([^):\s]+\.(?:py|sh|toml))\)", page.read_text())
+    }
 
 
 def on_page_markdown(markdown: str, *, page: Page, config: MkDocsConfig, files: Files) -> str:
