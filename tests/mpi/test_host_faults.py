@@ -29,6 +29,13 @@ def test_the_others_end_without_the_first_host(mpiexec, tmp_path, entry, fault, 
 
 
 @pytest.mark.medium
+def test_a_rank_that_hangs_while_saving_at_a_meeting_is_excluded(mpiexec, tmp_path):
+    job = HostJob(mpiexec, tmp_path, "lbfgs", "abcab", "hung", 0, "clean-up")
+    job.check()
+    assert "the job ends without rank 0 on node-a and rank 3 on node-a," in job.log
+
+
+@pytest.mark.medium
 @pytest.mark.variants("all")
 @pytest.mark.parametrize("fault", ["cut", "hung"])
 def test_rounds_and_checkpoints_outlast_the_limit(mpiexec, tmp_path, fault):

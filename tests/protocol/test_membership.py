@@ -111,6 +111,7 @@ class Member(Transport):
                 yield from self.progress(self.work_s)
             while gathers and self.attempts.last is None:
                 yield from self.gather()
+            self.is_in_package = False  # as in any wait of a real rank
             self.roster.arrive()
             yield from self.wait(Phase.END, self.roster.may_pass)
         except EndError:

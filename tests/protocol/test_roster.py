@@ -5,6 +5,7 @@ from collections import defaultdict, deque
 
 import pytest
 
+from goco_mpi.protocol.membership.disk_probes import Signs
 from goco_mpi.protocol.membership.roster import Roster
 
 N_MEETINGS = 3
@@ -67,6 +68,22 @@ def test_remaining_ranks_pass_with_the_same_absent_ones():
         assert all(own == first for own in others), seed
         n_without.add(sum(map(bool, first)))
     assert n_without == set(range(N_MEETINGS + 1))
+
+
+@pytest.mark.parametrize("lost", [[], [3]])
+def test_a_rank_that_saves_is_only_awaited_after_a_loss(lost):
+    group = Group(4)
+    first, _, saving, _ = group.ranks
+    saving.signs = Signs(is_in_package=True)
+    remaining = [rank for rank in range(4) if rank not in lost]
+    first.lose(lost)
+    for rank in remaining:
+        group.ranks[rank].arrive()
+    group.wait(2, waiting=[0], answering=remaining[1:])
+    assert first.may_pass() == (not lost)
+    saving.signs = Signs()
+    group.wait(1, waiting=[0], answering=remaining[1:])
+    assert first.may_pass()
 
 
 def test_a_frozen_rank_gets_one_question_and_the_decision():

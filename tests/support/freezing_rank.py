@@ -29,6 +29,7 @@ MOMENTS = {
     "end": (("Members.meet", "Members.together", "PartialMeans.finish"), 1),
     "evaluation": (("history",), 1),
     "writing": (("_write_csv",), 1),
+    "clean-up": (("CheckpointWriter.clean_up",), 1),
     "exit": (("finalize_or_abort",), 1),
     "never": ((), 1),
 }

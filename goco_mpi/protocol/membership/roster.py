@@ -242,7 +242,7 @@ class Roster:
         awaited = (one for one in self.reports.values() if self.awaits_closed or not one.is_closed)
         if ahead := next((one for one in self.reports.values() if one.n_passed == self.n_arrived), None):
             self.agreed = ahead.agreed
-        elif all(one.n_arrived == self.n_arrived and one.missing == self.missing for one in awaited):
+        elif all(map(self._is_ready, awaited)):
             self.agreed = self.missing
         else:
             return False
@@ -250,6 +250,16 @@ class Roster:
         if self.missing.ranks:  # otherwise the others need no news, or ask for it
             self._send(self.reports)
         return True
+
+    def _is_ready(self, report: RankReport) -> bool:
+        """Return whether another rank has arrived at this meeting, and can leave it with the same missing ranks.
+
+        A waiting rank may save its state, and hang on its disk. After a loss it is awaited until it has saved, because
+        the remaining ranks then make a new communicator, in a call that blocks.
+        """
+        if report.signs.is_in_package and self.missing != self.agreed:
+            return False
+        return report.n_arrived == self.n_arrived and report.missing == self.missing
 
     def _send(self, ranks: Iterable[int], is_closed: bool = False, asks: bool = False, wanted_probe: int = 0) -> None:
         if not self.is_closed:
