@@ -18,7 +18,7 @@ jobs:
       matrix:
         quarter: [1, 2, 3, 4]
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       # The cluster tests need root: they install Slurm, make network namespaces and mount file systems.
       # Ranks exchange messages in shared memory, and stopped jobs leave processes that --init reaps.
       options: --privileged --init --shm-size=2g
