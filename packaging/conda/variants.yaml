@@ -3,6 +3,8 @@ python:
   - "3.11"
   - "3.12"
   - "3.13"
+  - "3.14"
+  - "3.15"
 c_stdlib:
   - if: osx
     then: macosx_deployment_target

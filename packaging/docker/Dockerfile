@@ -1,7 +1,7 @@
 # In a clone: docker build --file packaging/docker/Dockerfile --tag goco .
 #
 # For goco jobscript kubernetes. The MPI operator mounts ssh keys, with which the launcher starts the ranks as root.
-FROM python:3.12-slim
+FROM python:3.14-slim
 COPY setup.cfg setup.py MANIFEST.in pyproject.toml README.md LICENSE /source/
 COPY goco_mpi /source/goco_mpi
 # gcc is for the kernels of gradients. pip goes on without them, so the import checks that they are there.

@@ -243,15 +243,15 @@ def test_steps_go_on_after_an_error_in_a_backward_pass(session: Session) -> None
     parallel.finish()
 
 
+class Endless(torch.utils.data.IterableDataset):
+    def __iter__(self) -> Iterator[Any]:
+        while True:
+            yield torch.ones(6)
+
+
 @pytest.mark.mpi(min_size=1)
 def test_a_loop_without_a_sampler_ends_on_all_ranks(session: Session) -> None:
     """With data that have no length, and workers that load them."""
-
-    class Endless(torch.utils.data.IterableDataset):
-        def __iter__(self) -> Iterator[Any]:
-            while True:
-                yield torch.ones(6)
-
     module = network(0)
     parallel = DataParallel(module, optimizer := torch.optim.AdamW(module.parameters()), comm=session.comm.plain)
     for inputs in torch.utils.data.DataLoader(Endless(), 4, num_workers=1):

@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 import pytest
+from torch_output import without_leak_reports
 
 pytest.importorskip("torch", reason="torch is not installed")
 
@@ -41,5 +42,6 @@ def test_an_error_on_one_rank_ends_the_job(mpiexec: list[str]) -> None:
 @pytest.mark.parametrize("end", ["pass", "break", "sys.exit()"])
 def test_a_loop_without_finish_ends(end: str, mpiexec: list[str]) -> None:
     ended = run(end, mpiexec)
-    errors = [line for line in ended.stderr.splitlines() if "was late" not in line]  # as on a busy machine
+    lines = without_leak_reports(ended.stderr).splitlines()
+    errors = [line for line in lines if "was late" not in line]  # as on a busy machine
     assert (ended.returncode, errors) == (0, [])

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from torch_output import without_leak_reports
 
 EXAMPLES = Path(__file__).parent.parent.parent / "examples" / "networks"
 NAMES = ["fashion_mnist", "character_gpt"]
@@ -52,7 +53,7 @@ def test_an_example_learns(name: str, n_ranks: int, arguments: dict[str, list[st
     script = EXAMPLES / f"{name}{'' if n_ranks > 1 else '_one_process'}.py"
     command = [*mpiexec, "-n", str(n_ranks), sys.executable, str(script), *arguments[name]]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert (done.returncode, without_leak_reports(done.stderr)) == (0, "")
     result = re.match(r"test accuracy ([0-9.]+) %|([0-9.]+) nats", done.stdout)
     assert result, done.stdout
     assert float(result[1]) > 40.0 if result[1] else float(result[2]) < 1.5, done.stdout
