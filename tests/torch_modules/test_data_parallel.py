@@ -294,7 +294,9 @@ def test_schedules_by_epoch_keep_all_ranks_equal(session: Session) -> None:
     optimizer = torch.optim.SGD(module.parameters(), 0.5, momentum=0.9)
     scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5)
     sampler = Sampler(dataset)
-    loader = torch.utils.data.DataLoader(dataset, 8, sampler=sampler, num_workers=session.rank % 2)
+    # A worker that is not forked imports PyTorch first, and its rank would miss all steps.
+    workers = {"num_workers": 1, "multiprocessing_context": "fork"} if session.rank % 2 else {}
+    loader = torch.utils.data.DataLoader(dataset, 8, sampler=sampler, **workers)
     parallel = DataParallel(module, optimizer, scheduler, sampler, comm=session.comm.plain)
     states = {}
     for _ in range(6):
