@@ -117,4 +117,5 @@ def _losses(kind: str, outputs: Array, targets: Array) -> tuple[Array, Array]:
 
 def _numbers(*shape: int) -> Array:
     """Return irregular numbers between -1 and 1, without the import of numpy.random."""
-    return np.sin(np.arange(1.0, math.prod(shape) + 1) ** 1.5).reshape(shape)
+    numbers: Array = np.sin(np.arange(1.0, math.prod(shape) + 1) ** 1.5)
+    return numbers.reshape(shape)

@@ -76,7 +76,7 @@ def _obstacle(config: RunConfig, holders: Placement, code: Code | None, frozen: 
         if round_ == 0 and options.gradient_deadline_s is None:
             return f"{kind} learns its deadline from all ranks in that round. Freeze them later."
         waits = options.late_gradients == "wait" or (code is None and options.gradient_deadline_s == math.inf)
-        is_enough = awake[0] and (2 * len(frozen) <= len(awake) if code is None else code.decodable(awake))
+        is_enough = bool(awake[0]) and (2 * len(frozen) <= len(awake) if code is None else code.decodable(awake))
     elif method.has_standby_holders:  # more ranks than copies may be a whole team of a sum
         is_enough = bool(holders.held[awake].any(axis=0).all() and len(frozen) <= holders.replication.max())
     if waits:

@@ -87,7 +87,7 @@ class Placement:
     def overlap(self) -> NDArray[np.int64]:
         """Return the number of workers that hold both shards of each pair, shape (n_shards, n_shards)."""
         held = self.held.astype(np.int64)
-        return held.T @ held
+        return np.asarray(held.T @ held)
 
 
 def of_pieces(holders: PieceHolders) -> Placement:

@@ -265,7 +265,9 @@ def _fitting_kind(config: RunConfig, source: Source, group: Ranks) -> str:
     guess, any_numbers = config.model.kind, objectives.LeastSquares.name
     if objectives.is_regression(guess) and source.words is None:
         loss = objectives.build(guess, 1, 0.0, None, **config.model.options)
-        errors = _of_own_ranges(source, group, "targets", lambda values, _: np.array([bool(loss.target_error(values))]))
+        errors = _of_own_ranges(
+            source, group, "targets", lambda values, _: np.array([bool(loss.target_error(values))], float)
+        )
         kind = any_numbers if any(group.gather(_in_order([errors]).any())) else guess
     else:
         own, found = _own_labels(source, group), None

@@ -68,7 +68,7 @@ class LeadingEigenvectors:
 
         def extend(part: slice) -> Array:
             basis[part, start:], products[part, start:] = self.block[part], product[part]
-            return product[part].T @ basis[part]
+            return np.asarray(product[part].T @ basis[part])
 
         self._projected[start:] = threads.added(extend, self._parts)
         values, rotation = yield from agreed(tuple(np.linalg.eigh(-self._projected)))  # it reads the lower triangle
@@ -104,7 +104,7 @@ class LeadingEigenvectors:
 
         def project(part: slice) -> Array:
             block[part] -= basis[part] @ along
-            return block[part].T @ block[part]
+            return np.asarray(block[part].T @ block[part])
 
         inner = threads.added(project, self._parts)
         norms = np.sqrt(inner.diagonal() + np.square(along).sum(axis=0)) + 1e-100

@@ -202,6 +202,6 @@ def groups_of(links: Iterable[Link], sizes: Array) -> NDArray[np.int32]:
     for place, features, labels in links:
         has_rows = sizes[features] > 0.0
         groups = n_groups.get(place, 0) + np.unique(labels[has_rows], return_inverse=True)[1]
-        n_groups[place] = groups.max(initial=0) + 1
+        n_groups[place] = int(groups.max(initial=0)) + 1
         found.append(np.array([np.full(len(groups), place), groups, features[has_rows]], np.int32))
     return np.hstack(found)

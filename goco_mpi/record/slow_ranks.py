@@ -103,7 +103,7 @@ def _in_rounds(
     """Return the slowness of the ranks that were slow in the rounds, and whether it is only a lower bound."""
     if len(paces) < 2:
         return {}
-    usual_s, n_steps = _usual_seconds(paces), _upper_quartile(np.array([pace.n_steps for pace in paces]))
+    usual_s, n_steps = _usual_seconds(paces), _upper_quartile(np.array([pace.n_steps for pace in paces], float))
     times = np.array([_relative_time(pace, usual_s, pace.rank in in_loading) for pace in paces])
     sizes = np.array([pace.size for pace in paces]).clip(1.0)
     work_s = middle(_work_s(pace) for pace in paces if pace.n_steps > n_steps / 2) if n_steps >= MIN_TIMED else 0.0

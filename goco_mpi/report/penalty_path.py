@@ -57,7 +57,7 @@ class PenaltyPath:
             table = table[~np.isnan(table).all(axis=(1, 2)) | np.isnan(table).all()]
             means = table.mean(axis=0)
             norms = np.hypot.reduce(table - means)  # the square of a huge loss would overflow
-            return means, norms / np.sqrt(len(table) * (len(table) - 1) or np.nan)
+            return means, np.asarray(norms / np.sqrt(len(table) * (len(table) - 1) or np.nan))
         n_scored = np.isfinite(table).sum(axis=(1, 2))  # only folds with the same fits can be averaged
         return table[n_scored == n_scored.max()].mean(axis=0), np.full(table.shape[1:], np.nan)
 

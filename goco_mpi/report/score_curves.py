@@ -86,7 +86,7 @@ def save_scores(variants: Sequence[Variant], path: Path, title: str = "", floor:
     scores = np.concatenate([history[SCORE][np.isfinite(history[SCORE])] for history in histories])
     if floor is not None and not -math.inf < floor < scores.max():
         raise InputError(f"--floor must be a number below the highest test score, {scores.max():.4g}. Got {floor:g}.")
-    lowest, ends = scores.min(), _last(histories, SCORE)
+    lowest, ends = float(scores.min()), _last(histories, SCORE)
     if ends.max() > 0.0:  # the R2 of the first parameters may be far below 0
         lowest = max(lowest, min(ends.min(), 0.0))
     lowest = lowest if floor is None else floor

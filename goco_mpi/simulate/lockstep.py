@@ -174,7 +174,7 @@ class _Edges:
         """Deliver to every worker the newest message of each neighbour, except those of round ``t`` that are lost."""
         is_sent = self._is_link[t % len(self._is_link)]
         for edge in np.flatnonzero(is_sent & self._stragglers.arriving(self._source, self._dest, t)):
-            self._newest[edge] = t, messages[self._source[edge]]
+            self._newest[edge] = t, messages[int(self._source[edge])]
         inboxes: list[list[Received]] = [[] for _ in messages]
         for dest, (sent_in, message) in zip(self._dest, self._newest, strict=True):
             inboxes[dest].append(Received(message, t - sent_in))

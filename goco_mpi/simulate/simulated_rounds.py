@@ -276,7 +276,7 @@ class Simulation:
             self._sent_bytes.append(bytes_of_round(total, holders))
             if has_diverged(run.params):
                 raise divergence(t, None)
-        return stacked_params
+        return np.asarray(stacked_params)
 
     def _ended(self, reason: str | None, warning: str | None) -> None:
         self.end_reason, self.warning = reason, warning

@@ -151,4 +151,4 @@ class QuantizingCodec(Codec):
         packed = message[self._code_start :].view(np.uint8)[: -(-self.n_params // in_byte)]
         shifts = (self.bits * np.arange(in_byte)).astype(np.uint8)
         codes = (packed[:, None] >> shifts) & np.uint8(2**self.bits - 1)
-        return codes.ravel()[: self.n_params].astype(np.float64)
+        return np.asarray(codes.ravel()[: self.n_params], np.float64)

@@ -219,4 +219,4 @@ def _common_shift(shifts: Array, with_ones: Array) -> Array:
     if not curvatures.sum() > 0.0:
         return np.asarray(first)
     means = first + (with_ones.sum(axis=0) + curvatures @ (shifts - first)) / curvatures.sum()
-    return np.where(shifts.any(axis=0), means, 0.0)
+    return np.asarray(np.where(shifts.any(axis=0), means, 0.0))

@@ -160,7 +160,7 @@ def _days_by_pattern(words: Any, pattern: str, first_year: int) -> Array:
         microseconds += to_numpy(pc.ascii_rpad(fields["fraction"], 6, "0"), np.int64)
     is_day = (year >= 1) & (year <= datetime.MAXYEAR) & (month >= 1) & (month <= 12) & (first <= day) & (day < end)
     is_exact = microseconds.astype(np.float64).astype(np.int64) == microseconds
-    return np.where(is_day & (hour < 24) & (half >= 0) & is_exact, microseconds / 1e6 / DAY_S, np.nan)
+    return np.asarray(np.where(is_day & (hour < 24) & (half >= 0) & is_exact, microseconds / 1e6 / DAY_S, np.nan))
 
 
 def read_durations(words: Any) -> Array:

@@ -217,8 +217,8 @@ class _Hessian:
             joint, squares = joined_classes([symmetric(block, size) for block in blocks], n_outputs)
             found = [checked_factor(joint, np.repeat(l2, n_outputs), limit)]
         else:
-            n, squares = 1 if self.are_blocks_equal else n_outputs, np.arange(1, size + 1).cumsum() - 1
-            squares = np.array([block[squares] for block in blocks]).T
+            n, diagonal = 1 if self.are_blocks_equal else n_outputs, np.arange(1, size + 1).cumsum() - 1
+            squares = np.array([block[diagonal] for block in blocks]).T
             found = yield from _each_factor(lambda k: checked_factor(lower_matrix(blocks[k], size), l2, limit), n, size)
             found *= n_outputs // n
         return [factor for factor, _ in found], [is_exact for _, is_exact in found], squares

@@ -109,7 +109,7 @@ def minimize_quadratic(hessian: Array, start: Array, gradient: Array, penalty: P
         if not slopes.any() or ridge > 1.0:
             break
         try:
-            if ridge != inverted_ridge or moves[free].sum() < max(moves.sum(), 0.7 * len(free)):
+            if ridge != inverted_ridge or moves[free].sum() < max(int(moves.sum()), 0.7 * len(free)):
                 free, inverted_ridge = np.flatnonzero(moves), ridge
                 block = hessian[free].take(free, axis=1)
                 block /= norms[free]

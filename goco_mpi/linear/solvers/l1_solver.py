@@ -267,7 +267,7 @@ def _prepare_steps(state: L1State, next_set: NextSet, problem: Problem) -> Sums[
         fallen = np.flatnonzero((state.old_diagonal > 2.0 * diagonal) & (state.point != 0.0))
         course.n_vanishing = course.n_vanishing + 1 if len(fallen) else 0
         if len(fallen):
-            course.vanishing = state.column_of(fallen[0])
+            course.vanishing = state.column_of(int(fallen[0]))
 
 
 def _proposed_trial(state: L1State) -> Array:
@@ -331,7 +331,7 @@ def _notice_saturated(state: L1State, slopes: Array, diagonal: Array) -> None:
     moves = (state.point != 0.0) & (np.abs(slopes) > UNSETTLED * diagonal * sizes)
     found = np.flatnonzero(moves & (diagonal < SATURATED * first))
     if len(found) and not state.course.n_vanishing:
-        state.course.n_vanishing, state.course.vanishing = 1, state.column_of(found[0])
+        state.course.n_vanishing, state.course.vanishing = 1, state.column_of(int(found[0]))
 
 
 def _next_set(state: L1State, found: Candidates) -> NextSet | None:
