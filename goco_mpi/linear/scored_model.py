@@ -71,7 +71,9 @@ def _own_preparation(
         is_known = (sizes > 0.0) | np.isin(kinds, (Category.BIN, Category.HASH)) | (not is_scored)
         nested = groups_of((yield from nested_links(prepared, blocks, is_known)), sizes)
     groups = np.empty((3, 0), np.int32) if prepared.category_groups is None else prepared.category_groups
-    groups = groups[:, kinds[np.asarray(prepared.category_starts)[groups[0]]] == Category.COMBINATION]
+    starts: NDArray[np.intp] = np.asarray(prepared.category_starts)[groups[0]]
+    is_combination = kinds[starts] == Category.COMBINATION
+    groups = groups[:, is_combination]
     if lacks and nested is not None:
         groups = np.hstack([groups, nested])
     return replace(prepared, category_groups=groups if groups.size else None).with_sizes(sizes), nested
