@@ -2,7 +2,8 @@
 
 import re
 
-LEAKS = re.compile(r"nanobind: leaked .*?refleaks\.html\n?", re.DOTALL)
+# The lines of several ranks can mix, and the last one of a report has no line break.
+LEAKS = re.compile(r"(nanobind: | - leaked | - \.\.\. skipped remainder).*\n|See \S+?/refleaks\.html\n?")
 
 
 def without_leak_reports(stderr):
