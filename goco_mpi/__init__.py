@@ -116,4 +116,5 @@ _RANK_VARIABLES = (
     *("PMI_RANK", "PMI_ID", "PMIX_RANK", "OMPI_COMM_WORLD_RANK", "MV2_COMM_WORLD_RANK", "PALS_RANKID", "SLURM_STEP_ID"),
 )
 if any(name in os.environ for name in _RANK_VARIABLES):  # an error on this rank must end the others from now on
+    importlib.import_module(f"{__name__}.mpi.membership.pings").start_answering()
     importlib.import_module(f"{__name__}.mpi.membership.exit_hooks").watch()

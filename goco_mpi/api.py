@@ -297,8 +297,8 @@ def _obey_limits(
 
     presence, stop = session.members.presence, config.stop
     requests = StopRequests(session.rank, session.size, signals, stop_file, stop.margin_s)
-    of_keys = stop.shutdown_s, has_shutdown_s, stop.sum_wait_s, config.switches.limits_all_waits
-    limits = of_run(limit_of_environment(), answers.are_possible, *of_keys)
+    shutdown_s = stop.shutdown_s if has_shutdown_s else None
+    limits = of_run(limit_of_environment(), answers.are_possible, shutdown_s, stop.sum_wait_s)
     presence.meets_at_exit = exit_hooks.is_command()
     if not exit_hooks.is_command():  # the program goes on after the run
         del limits[Phase.EXIT]

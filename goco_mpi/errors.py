@@ -149,7 +149,8 @@ def as_disk_error(error: BaseException) -> DiskError | None:
 
 def may_be_of_socket(error: BaseException) -> bool:
     """Return whether an error may come from a connection of the user's program instead of a mount."""
-    return isinstance(error, OSError) and error.errno in NETWORK_FAULTS and error.filename is None
+    cause = None if isinstance(error, GocoError) else _os_error(error)
+    return cause is not None and cause.errno in NETWORK_FAULTS and cause.filename is None
 
 
 def disk_reason(error: BaseException) -> str:
@@ -160,9 +161,9 @@ def disk_reason(error: BaseException) -> str:
 
 
 def _os_error(error: BaseException | None) -> OSError | None:
-    while isinstance(error, GocoError):
-        error = error.__context__
-    return error if isinstance(error, OSError) else None
+    while not (error is None or isinstance(error, OSError)):
+        error = error.__context__ if isinstance(error, GocoError) else error.__cause__
+    return error
 
 
 def shell_word(path: object) -> str:

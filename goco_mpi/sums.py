@@ -27,7 +27,7 @@ def standby_sum(
     function: Callable[..., Any],
     pieces: Sequence[Any],
     *,
-    time_limit_s: float = 300.0,
+    time_limit_s: float | None = None,
     comm: MPI.Intracomm | None = None,
 ) -> Iterator[Callable[..., NDArray[np.float64]]]:
     """Add up a function over pieces of data, without waiting for slow ranks. Collective.
@@ -45,9 +45,10 @@ def standby_sum(
     pieces : sequence
         Any objects. A rank only accesses the pieces that it holds, so that the sequence can load them when needed. Use
         several times as many pieces as ranks: the pieces of a slow rank are then spread over the others.
-    time_limit_s : float
+    time_limit_s : float, optional
         The call fails if pieces are missing, and none has arrived for this time. At the end, a rank is excluded if it
-        is silent, or in one call of ``function``, for so long. Fewer than half of the ranks may be cut off, and wait.
+        is silent, or in one call of ``function``, for so long. Default: an hour, but ten minutes for a silent rank at
+        the end.
     comm : MPI.Intracomm, optional
         Default: all ranks of the job.
 

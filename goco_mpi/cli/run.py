@@ -12,6 +12,7 @@ from goco_mpi.cli.progress import Progress
 from goco_mpi.errors import InputError, RunError, as_disk_error
 from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.membership.own_signs import own
+from goco_mpi.mpi.membership.watchdog import limited_start
 
 
 def run(options: argparse.Namespace) -> int:
@@ -21,6 +22,8 @@ def run(options: argparse.Namespace) -> int:
     if options.ends_process:  # at a higher level Open MPI may leave the fast network for TCP
         os.environ.setdefault("MPI4PY_RC_THREAD_LEVEL", "serialized")
         exit_hooks.note_command(1)
+        with limited_start():
+            import goco_mpi.mpi.start  # noqa: F401
     out = experiment_commands.run_directory_of(options)
     with Progress(options.quiet, lambda n_ranks: experiment_commands.first_lines(options, n_ranks)) as progress:
         result = train(

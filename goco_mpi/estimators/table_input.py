@@ -18,13 +18,12 @@ from goco_mpi.core.placement import of_pieces
 from goco_mpi.data.first_look import skipping_unlabelled
 from goco_mpi.data.load import HeldRows, load_rows, load_without_late
 from goco_mpi.data.node_speeds import deal_for_files
-from goco_mpi.data.readers import estimated_size, keys_of_source, open_source
+from goco_mpi.data.readers import Location, estimated_size, keys_of_source, locate, open_source
 from goco_mpi.data.samples import Samples
 from goco_mpi.data.source import Source
-from goco_mpi.data.source_state import SourceState
 from goco_mpi.data.split import Split
 from goco_mpi.data.tasks import notify
-from goco_mpi.errors import ArgumentError, InputError, RunError
+from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators.row_offsets import with_offset_features
 from goco_mpi.mpi.membership import own_signs
 from goco_mpi.pieces.ranks import Ranks, equal_part
@@ -34,10 +33,6 @@ if TYPE_CHECKING:
     from goco_mpi.data.tables.reading import Identifiers
 
 KEYS_OF_RUNS = ("partition", "shards", "intercept", "test_fraction")
-CHANGED_FILES = (
-    "The model may be that of other rows: {!r} has changed since the fit began without rank {}, which did not answer. "
-    "If that rank writes the file, call comm.Barrier() before fit."
-)
 
 
 def is_source(features: Any) -> bool:
@@ -86,11 +81,12 @@ def load_source(
     """
     finders = ranks.answering(is_first_look=True)
     finders.barrier()  # any rank may have written the files
-    found = finders.from_root(lambda: SourceState(_keys(source, NO_TARGET if target == "" else target, keys)))
-    config, location = found.config, found.location
-    with own_signs.own.in_package():
-        if finders.is_late and found.has_changed():
-            ranks.end_job(RunError(CHANGED_FILES.format(config.source, ranks.rank)))
+
+    def find() -> tuple[DataConfig, Location]:
+        config = _keys(source, NO_TARGET if target == "" else target, keys)
+        return config, locate(config)
+
+    config, location = finders.from_root(find)
     if not (needs_all := getattr(model, "solver", None) == "goco"):
         estimate = partial(estimated_size, config, 0, location)
         ranks.use(deal_for_files(ranks, ranks.holders.equal, location.n_bytes, estimate))

@@ -12,10 +12,11 @@ from types import TracebackType
 from typing import Any, TypeVar, cast
 
 from goco_mpi.compute import threads
-from goco_mpi.errors import GocoError, RunError, SilenceError, as_disk_error, may_be_of_socket, out_of_memory
+from goco_mpi.errors import DiskError, GocoError, RunError, SilenceError, as_disk_error, may_be_of_socket, out_of_memory
 from goco_mpi.mpi import large_messages, launcher, process_failures, rank_process
 from goco_mpi.mpi.membership import exit_hooks, last_meeting
 from goco_mpi.mpi.membership.answering_ranks import AnsweringRanks
+from goco_mpi.mpi.membership.first_call import wait_for_start
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.polled_comm import PolledComm
 from goco_mpi.mpi.membership.presence import absent, answers, hosts_of, job_ranks_of
@@ -92,14 +93,16 @@ class Session(Ranks):
         exit_hooks.register()
         if absent and (needed := absent.intersection(job_ranks_of(parent))):
             last_meeting.fail(exclusion_error(hosts_of(needed)))
-        if parent == MPI.COMM_WORLD and not is_hurried:
-            exit_hooks.needs_all_ranks(waits=True)
-        places = RankPlaces(parent)  # at the same time as the next call
-        private = parent.Dup()
+        has_met = is_hurried or (parent == MPI.COMM_WORLD and exit_hooks.needs_all_ranks(waits=True))
+        if not has_met:
+            wait_for_start(parent, parent.Ibarrier())
+        with last_meeting.making_communicator(lambda: limits.NEEDED_S):
+            places = RankPlaces(parent)  # at the same time as the next call
+            private = parent.Dup()
+            self.hosts, self.ranks_on_node = places.result(private)
         private.Set_name("goco_mpi")
         self.fault_tolerant = process_failures.is_fault_tolerant()
         self.rank, self.size = private.Get_rank(), private.Get_size()
-        self.hosts, self.ranks_on_node = places.result(private)
         self._node_cores = launcher.node_cores()  # reads files, which is too slow for each check for messages
         self.members = Members(private, self.hosts, self.poll_s)
         try:
@@ -164,7 +167,7 @@ class Session(Ranks):
         if error is None or isinstance(error, SystemExit) or agreed:
             self.close()
         elif (fault := as_disk_error(error)) is not None and not may_be_of_socket(error):
-            self.abort(f"{self.prefix} {fault}")
+            self.abort(f"{self.prefix} {fault}", fault)
         elif isinstance(error, GocoError):
             self.abort(f"{self.prefix} {error}", error)
         elif isinstance(error, MemoryError) and self.size == 1:
@@ -188,7 +191,10 @@ class Session(Ranks):
     def abort(self, message: str, cause: BaseException | None = None) -> None:
         """Print ``message`` and end the whole job, unless this is a session of one rank."""
         if self.size > 1:
-            last_meeting.abort(message, silent=cause.hosts if isinstance(cause, SilenceError) else None)
+            faulty = cause.hosts if isinstance(cause, SilenceError) else None
+            if isinstance(cause, DiskError):
+                faulty = self.members.presence.hosts_of([self.rank])
+            last_meeting.abort(message, silent=faulty)
         print(message, file=sys.stderr, flush=True)
 
     def end_job(self, error: BaseException) -> None:

@@ -155,7 +155,7 @@ class Ranks:
     def answering(self, late: Mapping[int, float] = late, is_first_look: bool = False) -> Ranks:
         """Return ranks whose calls go on without ``late`` ones, and without silent ones whose pieces have a copy.
 
-        If a call ``is_first_look`` at the data, a silent rank has the user's limit, as it may be writing them.
+        If a call ``is_first_look`` at the data, it waits until a silent rank is excluded, which may be writing them.
         """
         return self
 

@@ -17,6 +17,7 @@ from mpi4py import MPI
 
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
+from goco_mpi.data.readers import locate
 from goco_mpi.mpi.gossip.gossip_transport import TAG
 from goco_mpi.mpi.run.gossip.allreduce_transport import AllreduceTransport
 from goco_mpi.mpi.run.gossip.driver import drive
@@ -319,7 +320,7 @@ def test_neighbours_do_not_wait_for_a_slow_rank(session: Session) -> None:
         }
     )
     layout = lay_out(config, session.size)
-    _, local, loading = load(session, layout, ExitStack())
+    _, local, loading = load(session, layout, locate(config.data), ExitStack())
     with graph_of(session, layout) as graph:
         run = set_up(session, RankInput(layout, local, np.zeros(local.n_params), loading, graph=graph), Control())
         assert run.transport._graph is graph

@@ -18,7 +18,7 @@ GRADIENT, LOSS, SCORE = "gradient(x, rows, weights, out, seed)", "loss(x, rows, 
 MAX_GROWTH = 1e3
 """Growth of the largest parameter from which a gradient that is not finite counts as a divergence of the run."""
 N_TRIED_ROWS = 16
-ROWS_PER_TRIAL = 64
+ROWS_PER_TRIAL, ROWS_PER_LOSS = 64, 1024
 LIGHT, AWAY_FROM_0 = 1e-12, 0.1
 """For a trial of whether a model uses its weights: the factor on them, and the parameters if x0 is 0."""
 N_CHECKED = 1 << 12
@@ -159,7 +159,12 @@ class CheckedModel:
         out[:] = vector.reshape(-1)
 
     def loss(self, x: Array, rows: Rows, weights: Array) -> float:
-        """See `OwnModel`."""
+        """See `OwnModel`. The model gets the rows in blocks, as it may only have the memory for a minibatch."""
+        n_blocks = math.ceil(len(rows) / ROWS_PER_LOSS)
+        blocks = zip(np.array_split(rows, n_blocks), np.array_split(weights, n_blocks), strict=True)
+        return sum(self._loss(x, *block) for block in blocks)
+
+    def _loss(self, x: Array, rows: Rows, weights: Array) -> float:
         with self._file.guard(LOSS, self._model.loss):
             returned = self._model.loss(x, rows, weights)
         try:

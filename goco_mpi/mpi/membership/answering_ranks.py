@@ -58,7 +58,7 @@ class AnsweringRanks(SomeRanks):
         return self._attempt(lambda ranks: ranks.broadcast(value, ranks.on_time.index(sender)), needed=[sender])
 
     def from_root(self, action: Callable[[], T], any_error: bool = False) -> T:
-        """See `Ranks`. If the action fails, it waits for silent ranks that may have the file, or still write it."""
+        """See `Ranks`. If the action fails, it waits for a silent rank 0, which may have the file."""
         error: Exception | None = None
 
         def on_root(ranks: Ranks) -> tuple[T | None, Failure | None]:
@@ -70,7 +70,7 @@ class AnsweringRanks(SomeRanks):
 
         result, failure = self._attempt(on_root, ends_in_gather=True)
         silent = {rank for rank, factor in self.late.items() if factor == math.inf}
-        if failure is not None and (0 in silent or (silent and self._work is Work.FIRST_LOOK)):
+        if failure is not None and 0 in silent:
             needed = silent - self._session.absent.keys()
             if needed and self.root:
                 sys.stderr.write(f"goco: {failure[1]} This is tried again when the late ranks have come.\n")

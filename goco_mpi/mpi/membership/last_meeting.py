@@ -2,9 +2,8 @@
 
 Some cases remain open:
 
-- A rank may stop while MPI makes a communicator, or after the last meeting. With a timeout, the job then ends without
-  naming it, with the code 75 or by SIGALRM. That signal also ends a healthy job whose shutdown takes 9 s longer than
-  the timeout.
+- A rank may stop while MPI makes a communicator, or after the last meeting. The job then ends without naming it,
+  with the code 75 or by SIGALRM. That signal also ends a healthy job whose shutdown takes 9 s longer than the timeout.
 - If a program only uses communicators of some ranks, one group's abort waits for the others under ``mpiexec``, but not
   under ``srun``. With ULFM, the job may hang instead.
 - With ULFM, a job hangs after an exception if three or more ranks are unresponsive, or make no call on all ranks.
@@ -16,12 +15,12 @@ import contextlib
 import gc
 import io
 import math
-import os
 import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import NoReturn
 
@@ -30,6 +29,7 @@ from goco_mpi.mpi import launcher, process_failures
 from goco_mpi.mpi.membership.mpi_abort import abort_job, exit_delay_s, flush_output
 from goco_mpi.mpi.membership.presence import Presence, absent, answers, hosts_of, look_all, presences
 from goco_mpi.mpi.membership.waiting import RankWait
+from goco_mpi.mpi.membership.watchdog import watchdog
 from goco_mpi.mpi.polling import MAX_PAUSE_S
 from goco_mpi.mpi.start import MPI, REQUESTED_LEVEL
 from goco_mpi.protocol.membership.limits import VARIABLE, Phase
@@ -42,7 +42,7 @@ SPARE_S = 4.0
 """Time beyond the limit for a blocking call of MPI, and for the first rank's abort."""
 EXIT_S = 9.0
 """Time beyond the limit in which all ranks must shut Python down and finalize MPI."""
-WRITE_LIMIT_S, WATCH_S = 2.0, 0.25
+WRITE_LIMIT_S = 2.0
 
 
 class Job:
@@ -93,8 +93,9 @@ def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, meet_oth
     if is_command:  # Python's last collections would take longer than the evaluation, and the job waits for each rank
         flush_files()
         gc.freeze()
-    limit_s = min((one.limit_s(Phase.EXIT) for one in groups), default=math.inf)
-    if has_whole_job and limit_s < math.inf:  # no thread of Python runs during the finalize
+    if has_whole_job:  # no thread of Python runs during the finalize
+        # A program may still have to run the `atexit` functions from before its import of goco_mpi.
+        limit_s = min(one.limit_s(Phase.EXIT if is_command else Phase.SET_UP) for one in groups)
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
         signal.alarm(math.ceil(min(limit_s + EXIT_S, 1e9)))
         _announce_alarm(limit_s + EXIT_S)
@@ -114,7 +115,7 @@ def abort(message: str, code: int = 1, silent: Mapping[int, str] | None = None) 
     flush_output()
     may_abort = not process_failures.is_fault_tolerant() or process_failures.stagger_abort_messages(MPI.COMM_WORLD)
     _print(message)
-    _write_end_file(code, silent or {})
+    write_end_file(code, silent or {})
     others = set(range(MPI.COMM_WORLD.Get_size())) - {MPI.COMM_WORLD.Get_rank()}  # each may work alone, for ever
     aborts = may_abort and process_failures.needs_abort(code, others)
     # MPICH asks the launcher to end the job only for the world. For other groups it relies on their ranks.
@@ -126,25 +127,9 @@ def fail(error: SilenceError) -> NoReturn:
     abort(f"goco: {error}", silent=error.hosts)
 
 
-@contextlib.contextmanager
-def watchdog(presence: Presence, phase: Phase) -> Iterator[None]:
-    """End this rank, and with it the job, if a rank freezes in a short call of MPI that blocks."""
-    has_returned = threading.Event()
-
-    def watch() -> None:
-        waited_s = 0.0
-        while not has_returned.wait(WATCH_S):
-            waited_s += WATCH_S
-            if waited_s >= presence.limit_s(phase) + SPARE_S:
-                _print(f"goco: a rank froze while MPI made a communicator. The job ends after {waited_s:g} s.")
-                os._exit(EXCLUSION_CODE)
-
-    with contextlib.suppress(RuntimeError):  # Python starts no thread at its exit
-        threading.Thread(target=watch, name="goco_mpi.watchdog", daemon=True).start()
-    try:
-        yield
-    finally:
-        has_returned.set()
+def making_communicator(limit_s: Callable[[], float]) -> AbstractContextManager[None]:
+    """Guard a short call of MPI that blocks, in which a rank may freeze."""
+    return watchdog(lambda: limit_s() + SPARE_S, "a rank froze while MPI made a communicator.", EXCLUSION_CODE)
 
 
 def _announce_alarm(seconds: float) -> None:
@@ -174,7 +159,7 @@ def _end_without_absent(code: int, is_first: bool) -> NoReturn:
     if is_first:
         way = "by MPI_Abort " if aborts else ""
         _print(f"goco: the job ends without {hosts_text(hosts_of(absent))}, {way}with the exit code {code}.")
-        _write_end_file(code, {})
+        write_end_file(code, {})
     else:
         time.sleep((SPARE_S / 2 if has_ulfm else SPARE_S) + exit_delay_s(MPI.COMM_WORLD.Get_rank()))
     abort_job(MPI.COMM_WORLD, code, only_exits=not aborts)
@@ -190,7 +175,8 @@ def flush_files() -> None:
                     one.flush()
 
 
-def _write_end_file(code: int, silent: Mapping[int, str]) -> None:
+def write_end_file(code: int, silent: Mapping[int, str]) -> None:
+    """Write `Job.end_file`. Job scripts restart a failed run without the hosts of the absent and ``silent`` ranks."""
     if (path := Job.end_file) is None:
         return
     from goco_mpi.record.atomic_files import atomic_file

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import math
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar, cast
 
 from goco_mpi.errors import GocoError, RunError, disk_reason, hosts_text
@@ -65,7 +64,7 @@ class Members:
         # With ULFM the reports need a communicator that no failed call has touched.
         self.presence = Presence(comm.Dup() if process_failures.is_fault_tolerant() else comm, hosts)
         self._rules, self._poll_s = self.presence.rules, poll_s
-        self._steps = itertools.count()
+        self._steps, self._stepped_s = itertools.count(), 0.0
         self._save: Callable[[list[int]], None] | None = None
         self.named_late: set[int] = set()
         self.unseen: set[int] = set()
@@ -96,6 +95,7 @@ class Members:
     def in_rounds(self) -> Iterator[None]:
         """Mark a stretch of rounds. A rank that makes no `step` in it is stuck for those that `meet`."""
         is_outermost = self._rules.n_steps is None
+        self._stepped_s = time.perf_counter()
         self.step()
         try:
             with own.in_package():
@@ -107,6 +107,8 @@ class Members:
     def step(self) -> None:
         """Note progress in the rounds."""
         self._rules.n_steps = next(self._steps)
+        before_s, self._stepped_s = self._stepped_s, time.perf_counter()
+        self.presence.longest_step_s = max(self.presence.longest_step_s, self._stepped_s - before_s)
 
     @contextlib.contextmanager
     def saving(self, save: Callable[[list[int]], None] | None) -> Iterator[None]:
@@ -167,19 +169,43 @@ class Members:
 
     def give_way(self, error: BaseException) -> None:
         """Exclude this rank after an error, if its disk has failed, and that of another rank works."""
-        rules, waiting = self._rules, self.waiting()
+        rules = self._rules
         if not rules.can_spare([rules.rank]) or own.disk_works():
             return
+
+        def has_heir(gone: set[int]) -> bool:
+            return any(one.signs.disk_works for rank, one in rules.reports.items() if rank not in gone)
+
         rules.probes_all = True
+        self._leave(error, has_heir, PROBING_S)
+        rules.probes_all = False
+
+    def leave(self, error: BaseException, can_spare: Callable[[set[int]], bool]) -> None:
+        """Exclude this rank after a disk error, if the job ``can_spare`` it beside the ranks that are gone."""
+        self._leave(error, can_spare, self.presence.limit_s(Phase.END))
+
+    def _leave(self, error: BaseException, can_spare: Callable[[set[int]], bool], limit_s: float) -> None:
+        """Exclude this rank once enough others have answered. They report such errors too, so that not all leave."""
+        rules, waiting = self._rules, self.waiting()
+        unheard = set(rules.reports)
+
+        def is_spare(silent: Iterable[int] = ()) -> bool:
+            gone = {*self.notes("has_lost_disk"), *self.missing.ranks, *silent}
+            return rules.can_spare(gone) and can_spare(gone)
+
+        self.note(has_lost_disk=True)
         with answers.turn(False), own.in_package():
-            while waiting.waited_s < PROBING_S:
+            while is_spare() or (rules.probes_all and waiting.waited_s < PROBING_S):
                 waiting.check(needs=lambda ranks: False)
                 time.sleep(MAX_PAUSE_S)
-        rules.probes_all = False
-        gone = {rules.rank, *rules.suspects(SUSPECT_S)}
-        if rules.can_spare(gone) and any(one.signs.disk_works for k, one in rules.reports.items() if k not in gone):
-            this = hosts_text(self.presence.hosts_of([rules.rank]))
-            exclude(self.presence, [rules.rank], f"the file system has failed for {this}: {disk_reason(error)}")
+                if waiting.waited_s < PROBING_S:
+                    continue
+                unheard.intersection_update(rules.suspects(SUSPECT_S))  # a rank may only answer between its gradients
+                if is_spare(unheard):
+                    this = hosts_text(self.presence.hosts_of([rules.rank]))
+                    exclude(self.presence, [rules.rank], f"the file system has failed for {this}: {disk_reason(error)}")
+                if waiting.waited_s >= limit_s:
+                    return
 
     def close(self) -> None:
         """End the reports, unless the ranks have to meet again at their exit. It waits for no rank."""
@@ -260,12 +286,11 @@ class Members:
 
     @contextlib.contextmanager
     def _blocking(self) -> Iterator[None]:
-        """Guard a collective call that blocks. If there is a limit, all ranks first come to it."""
-        has_limit = self.presence.stop_request is not None or self.presence.limit_s(Phase.SET_UP) < math.inf
+        """Guard a collective call that blocks. All ranks first come to it."""
         with answers.turn(False), contextlib.ExitStack() as stack:
-            if has_limit and self._rules.size > 1:
+            if self._rules.size > 1:
                 self.barrier()
-                stack.enter_context(last_meeting.watchdog(self.presence, Phase.SET_UP))
+                stack.enter_context(last_meeting.making_communicator(lambda: self.presence.limit_s(Phase.SET_UP)))
             yield
 
     def _await_loss(self) -> bool:
@@ -277,7 +302,7 @@ class Members:
     def _shrink(self, missing: Missing) -> None:
         """Make a communicator of the remaining ranks. Only they take part in that, also without ULFM."""
         whole = self.presence.comm
-        with answers.turn(False), last_meeting.watchdog(self.presence, Phase.END):
+        with answers.turn(False), last_meeting.making_communicator(lambda: self.presence.limit_s(Phase.END)):
             if missing.absent:
                 group = whole.Get_group().Excl(sorted(missing.ranks))
                 if not missing.failed:

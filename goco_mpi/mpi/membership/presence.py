@@ -56,6 +56,8 @@ class Presence:
     ----------
     rules : Roster
     limits : Limits
+    longest_step_s : float
+        Of this rank's rounds.
     stop_request : callable () -> object, or None
         Returns whether a run was asked to stop.
     job_ranks : list of int
@@ -72,7 +74,8 @@ class Presence:
         self.comm, self.rules = comm, Roster(comm.Get_rank(), comm.Get_size())
         self.job_ranks = job_ranks_of(comm)
         hosts.update(zip(self.job_ranks, names, strict=False))
-        self.limits = limits.of_program(None)
+        self.limits = limits.of_program(None, answers.are_possible)
+        self.longest_step_s = 0.0
         self.stop_request: Callable[[], object] | None = None
         self.meets_at_exit = False
         self.after_look: Callable[[], None] = lambda: None
@@ -92,9 +95,13 @@ class Presence:
         """Return whether the job was asked to stop."""
         return self.stop_request is not None and bool(self.stop_request())
 
+    def limit(self, phase: limits.Phase) -> limits.Limit:
+        """Return the limit of a phase for this rank."""
+        return self.limits[phase].after_step(self.longest_step_s)
+
     def limit_s(self, phase: limits.Phase) -> float:
         """Return the limit that holds now."""
-        return self.limits[phase].now_s(self.is_stopped())
+        return self.limit(phase).now_s(self.is_stopped())
 
     def hosts_of(self, ranks: Iterable[int]) -> dict[int, str]:
         """Return the hosts of some of these ranks, by their rank in the job."""

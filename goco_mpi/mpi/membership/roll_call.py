@@ -12,8 +12,10 @@ from typing import NoReturn
 from goco_mpi.errors import InputError
 from goco_mpi.mpi import launcher, process_failures
 from goco_mpi.mpi.membership import last_meeting
-from goco_mpi.mpi.membership.presence import Presence, absent, lock, presences
-from goco_mpi.mpi.membership.waiting import ADVICE, RankWait, limit_of_environment, notices, wait_for_start
+from goco_mpi.mpi.membership.first_call import wait_for_start
+from goco_mpi.mpi.membership.pings import Pings
+from goco_mpi.mpi.membership.presence import Presence, absent, answers, lock, presences
+from goco_mpi.mpi.membership.waiting import ADVICE, RankWait, limit_of_environment, notices
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.start import LAUNCH, MPI
 from goco_mpi.protocol.membership import limits
@@ -94,7 +96,7 @@ class RollCall:
     def meet_other_groups(self) -> None:
         """Publish that an abort can no longer harm this rank or the excluded ones, if the launcher keeps names.
 
-        If ranks were excluded, wait until the ranks of all other groups have done the same, or have failed.
+        If ranks were excluded, wait until the ranks of all other groups have done the same, or are unresponsive.
         """
         if not self._has_published_end:
             return
@@ -103,7 +105,8 @@ class RollCall:
             _publish(FLUSHED, rank)
         known = absent.union(*(one.job_ranks for one in presences if one.meets_at_exit))
         for rank in set(range(self._size)) - known if absent else ():
-            while not (_has_published(FLUSHED, rank) or rank in process_failures.failed_in_job()):
+            pings = Pings([rank])
+            while not (_has_published(FLUSHED, rank) or rank in process_failures.failed_in_job() or pings.unanswered()):
                 time.sleep(max(LOOKUP_S, self._size / MAX_LOOKUPS_PER_S))
 
     def _have_all_ended(self, answer: MPI.Request | None, limit_s: float) -> bool:
@@ -132,17 +135,18 @@ class RollCall:
         return MPI.COMM_WORLD.Iallreduce(MPI.IN_PLACE, self._ended_rank, MPI.MAX)
 
     def _meet(self) -> None:
-        def check_previous(waited_s: float) -> None:
+        def check_previous() -> None:
             if _has_published(ENDED, previous := (self._rank - 1) % self._size):
                 self._abort_for(previous, is_first=True)
 
-        wait_for_start(self._answer(-1), check_previous, max(LOOKUP_S, self._size / MAX_LOOKUPS_PER_S))
+        wait_for_start(MPI.COMM_WORLD, self._answer(-1), check_previous, max(LOOKUP_S, self._size / MAX_LOOKUPS_PER_S))
         if (ended := self._ended_rank[0]) >= 0:
             self._abort_for(ended, is_first=self._rank == (ended + 1) % self._size)
-        self._presence = Presence(MPI.COMM_WORLD.Dup())
+        with last_meeting.making_communicator(lambda: limits.NEEDED_S):
+            self._presence = Presence(MPI.COMM_WORLD.Dup())
         self._presence.meets_at_exit, self._presence.after_look = True, self._check_ended
         with contextlib.suppress(InputError):  # the first session raises it
-            self._presence.limits = limits.of_program(limit_of_environment())
+            self._presence.limits = limits.of_program(limit_of_environment(), answers.are_possible)
 
 
 def _name_of(step: str, rank: int) -> str | None:

@@ -44,7 +44,7 @@ class Work(enum.Enum):
     """The kinds of actions, by the ranks on which they give up."""
 
     SET_UP = "silent and stuck ones"
-    FIRST_LOOK = "the same, but not before the user's limit: they may be writing the files"
+    FIRST_LOOK = "only excluded ones: the others may be writing the files"
     LOADING = "also slow ones; each rank has a result of its own"
     LOADING_BY_ROOT = "the same, but the root has all the work, and does not count as slow"
 
@@ -100,7 +100,7 @@ class TimelyRanks(SomeRanks):
         self._presence = presence = session.members.presence
         self._root_reads = work is Work.LOADING_BY_ROOT
         self._is_loading = self._root_reads or work is Work.LOADING
-        self._excludes = work is Work.FIRST_LOOK and presence.limit_s(Phase.EXIT) < math.inf
+        self._excludes = work is Work.FIRST_LOOK
         self._rules = Attempts(presence.rules, can_spare, late)
         self._mail = presence.mailbox = presence.mailbox or Mailbox(presence.comm)
         self._series = self._mail.first_label[0] + 1

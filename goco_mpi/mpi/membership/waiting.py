@@ -11,11 +11,9 @@ from collections.abc import Callable, Mapping
 from typing import NoReturn
 
 from goco_mpi.errors import InputError, SilenceError, hosts_text
-from goco_mpi.mpi import polling
 from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.presence import Presence, answers, attend, lock
 from goco_mpi.mpi.polling import MAX_PAUSE_S, MIN_PAUSE_S
-from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.membership.limits import ENDS, VARIABLE, Limit, Phase
 from goco_mpi.protocol.membership.roster import Standing
 from goco_mpi.protocol.membership.verdicts import Decision, Needs, WaitRules
@@ -64,17 +62,6 @@ class _Notices:
 
 
 notices = _Notices()
-
-
-def wait_for_start(request: MPI.Request, check: Callable[[float], None] | None = None, period_s: float = 1.0) -> None:
-    """Complete a collective call of ranks that have no reports yet. ``check`` gets the time so far in each period."""
-    began_s = time.perf_counter()
-    notices.is_joining = True
-    while not polling.wait(request, time.perf_counter() + period_s):
-        notices.note_wait(time.perf_counter() - began_s)
-        if check is not None:
-            check(time.perf_counter() - began_s)
-    notices.is_joining = False
 
 
 class RankWait:
@@ -151,11 +138,12 @@ class RankWait:
             self._look()
             self._rules.ask()
             self._look()
-            limit = presence.limits[self._phase]
+            limit = presence.limit(self._phase)
             decision, ranks = self._rules.verdict(limit, presence.is_stopped(), needs, self._quiet_s())
             if decision is not Decision.WAIT:
                 self._print_notice(decision, limit)
-        if ranks and self._save is not None:
+        # A state from the middle of a round is a poor checkpoint, and only saved when the job ends.
+        if ranks and self._save is not None and (self._phase is not Phase.ROUND or decision is Decision.END_JOB):
             with answers.turn(True), own.in_package():
                 self._save(sorted(ranks))
         if decision in (Decision.EXCLUDE, Decision.END_JOB):
@@ -194,8 +182,8 @@ class RankWait:
         self._fail(SilenceError(f"{fact}. {why} {remedy}", self._presence.hosts_of(ranks)))
 
     def _print_notice(self, decision: Decision, limit: Limit) -> None:
-        notice_s = NOTICE_S * 2**notices.n_of_suspects
-        if self._has_printed or not (self._rules.is_first and (ranks := self._rules.suspects(notice_s))):
+        notice_s, step_s = NOTICE_S * 2**notices.n_of_suspects, limit.step_s if self._phase is Phase.ROUND else 0.0
+        if self._has_printed or not (self._rules.is_first and (ranks := self._rules.suspects(notice_s, step_s))):
             return
         self._has_printed = True
         notices.n_of_suspects += 1
@@ -229,7 +217,7 @@ def exclusion_error(hosts: dict[int, str]) -> SilenceError:
 
 
 def _duration(limit: Limit, seconds: float) -> str:
-    text = "without a limit." if seconds == math.inf else f"for at most {seconds:g} s."
+    text = f"for at most {seconds:g} s."
     return f"{text} Set {limit.option} to change that." if limit.option else text
 
 

@@ -13,6 +13,7 @@ from goco_mpi.config.layout import step_schedule
 from goco_mpi.core.local_objective import LocalObjective, RowObjective
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.step_size import StepSchedule
+from goco_mpi.errors import DiskError, as_disk_error, may_be_of_socket
 from goco_mpi.mpi import launcher
 from goco_mpi.mpi.membership.presence import answers
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter, check_checkpoints
@@ -51,6 +52,8 @@ class Engine(ABC):
     snapshots, events : Observer
     checkpoints, failures, timeline, freezer : Observer or None
         None if the run does not need it.
+    disk_error : str or None
+        The message of the error for which this rank has stopped the run.
 
     Raises
     ------
@@ -73,6 +76,7 @@ class Engine(ABC):
         files = None if point is None else point.files(self.config, session.size, {"size": float(schedule.size)})
         state = self._start_together(context, files)
         self.checkpoints, self.resumed_from, stored = None, None, None
+        self.disk_error: str | None = None
         if point is not None and files is not None:
             if point.checkpoints:
                 self.resumed_from, stored = self._read_checkpoint(point, context, state)
@@ -156,6 +160,16 @@ class Engine(ABC):
     @abstractmethod
     def go_through_rounds(self, save: Save) -> None:
         """Go through all rounds."""
+
+    @abstractmethod
+    def can_spare(self, ranks: set[int]) -> bool:
+        """Return whether the rounds go on without some ranks, and replicas take over their shards."""
+
+    def leave_after(self, error: BaseException) -> DiskError | None:
+        """Leave the job after a disk error, if replicas can take over; or else return it. None for other errors."""
+        if (fault := None if may_be_of_socket(error) else as_disk_error(error)) is not None:
+            self.session.members.leave(error, self.can_spare)
+        return fault
 
     @abstractmethod
     def close(self) -> None:

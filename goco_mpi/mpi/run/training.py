@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
@@ -17,8 +17,10 @@ from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.data.load import HeldRows
-from goco_mpi.errors import InputError, SilenceError
+from goco_mpi.data.readers import Location, locate
+from goco_mpi.errors import GocoError, InputError, SilenceError
 from goco_mpi.linear.preparation import Preparation
+from goco_mpi.mpi import process_failures
 from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.presence import answers
@@ -80,9 +82,9 @@ def train_experiment(
     needs = needs_of(session, config, control.observers)
     warm = None if warm_start is None else resume.warm_start(session, warm_start, config.data.test_fraction > 0.0)
     with contextlib.ExitStack() as stack:
-        layout = _lay_out(session, config)
+        layout, location = _lay_out(session, config)
         graph = stack.enter_context(graph_of(session, layout))
-        loaded = _load(session, layout, control.resume_point, stack)
+        loaded = _load(session, layout, location, control.resume_point, stack)
         layout, local, loading, point = loaded.layout, loaded.local, loaded.loading, loaded.point
         if loading.rows is not None and loading.rows.readers.root:
             earlier_defaults.notify_of_rows(config, loading.rows)
@@ -108,27 +110,32 @@ def train_experiment(
 
 def check_data(session: Session, config: RunConfig, point: ResumePoint) -> None:
     """Raise an InputError on all ranks if a finished run was made with other rows. Collective."""
-    layout = _lay_out(session, config)
+    layout, location = _lay_out(session, config)
     try:
         with contextlib.ExitStack() as stack:
-            _load(session, layout, point, stack)
+            _load(session, layout, location, point, stack)
     except InputError:
         if not config.data.standardize:
             raise
         with contextlib.ExitStack() as stack:  # an earlier version may have made the run
-            _load(session, layout, dataclasses.replace(point, keeps_first_scaling=True), stack)
+            _load(session, layout, location, dataclasses.replace(point, keeps_first_scaling=True), stack)
 
 
-def _lay_out(session: Session, config: RunConfig) -> Layout:
+def _lay_out(session: Session, config: RunConfig) -> tuple[Layout, Location | None]:
+    """Return the layout, and the place of the data unless the model is the user's. Collective."""
     layout = session.on_all_ranks(lambda: lay_out(config, session.size))
+    location = None if config.model.is_own else session.from_root(lambda: locate(config.data))
+    # The last call is no broadcast, in whose tree a frozen rank would hold up only some of the others.
     session.check_identical("the layout", layout.fingerprint())
     session.warn_of_hosts(layout.hosts_notice)
-    return layout
+    return layout, location
 
 
-def _load(session: Session, layout: Layout, point: ResumePoint | None, stack: contextlib.ExitStack) -> _Loaded:
-    if not layout.config.model.is_own:
-        return _load_rows(session, layout, point, stack)
+def _load(
+    session: Session, layout: Layout, location: Location | None, point: ResumePoint | None, stack: contextlib.ExitStack
+) -> _Loaded:
+    if location is not None:
+        return _load_rows(session, layout, location, point, stack)
     from goco_mpi.mpi.run.own_loading import build_model
 
     problem, loading, identity = build_model(session, layout, None if point is None else point.data)
@@ -137,7 +144,9 @@ def _load(session: Session, layout: Layout, point: ResumePoint | None, stack: co
     return _Loaded(layout, local, problem.start, loading, point, problem.described)
 
 
-def _load_rows(session: Session, layout: Layout, point: ResumePoint | None, stack: contextlib.ExitStack) -> _Loaded:
+def _load_rows(
+    session: Session, layout: Layout, location: Location, point: ResumePoint | None, stack: contextlib.ExitStack
+) -> _Loaded:
     config = layout.config
     identity = None if point is None else point.data
 
@@ -147,7 +156,7 @@ def _load_rows(session: Session, layout: Layout, point: ResumePoint | None, stac
             identity = same_data.checked(point, layout, rows)
 
     keeps_first_scaling = point is not None and point.keeps_first_scaling
-    layout, local, loading = load(session, layout, stack, keeps_first_scaling, identify)
+    layout, local, loading = load(session, layout, location, stack, keeps_first_scaling, identify)
     if point is not None:
         if (readers := loading.readers) is not None and readers.late:
             identity = readers.from_root(lambda: identity)
@@ -200,8 +209,9 @@ def minimize_problem(
         nonlocal outcome
         # An outcome from before the loss of a rank is better than a new one.
         if not (session.comm.Get_size() < session.size and session.comm.bcast(outcome is not None)):
-            found = run.evaluate_run(scratch)
-            outcome = None if found is None else describe(found)
+            with _surviving_evaluation(run):
+                found = run.evaluate_run(scratch)
+                outcome = None if found is None else describe(found)
         job_s = time.perf_counter() - began_s
         control.publish(None if outcome is None else dataclasses.replace(outcome, absent=session.absent, job_s=job_s))
         if run.checkpoints is not None and session.root:
@@ -217,15 +227,32 @@ def _go_through_rounds(run: Engine, save: FirstSave) -> None:
     try:
         run.go_through_rounds(save)
     except SilenceError:
-        if run.rank.has_one_result:  # other methods have no state to resume from in the middle of a round
-            save([])
+        save([])
         raise
-    except InputError as error:  # of a copy that this rank has read only now
-        run.session.give_way(error)
+    except Exception as error:
+        if run.leave_after(error) is not None:
+            save([])
+        elif isinstance(error, InputError):  # a copy that this rank reads only now may be on a lost mount
+            run.session.give_way(error)
         raise
     save.note_end()
     with run.session.members.saving(save):
         run.close()
+
+
+@contextlib.contextmanager
+def _surviving_evaluation(run: Engine) -> Iterator[None]:
+    """Leave the evaluation to the replicas after a disk error. If it fails, say where the training is saved."""
+    try:
+        yield
+    except Exception as error:
+        is_agreed = isinstance(error, GocoError) and error.agreed
+        if not is_agreed:
+            run.leave_after(error)
+        is_loss = process_failures.is_process_failure(error) if isinstance(error, MPI.Exception) else False
+        if run.checkpoints is not None and not is_loss and (run.session.root or not is_agreed):
+            run.checkpoints.announce_final()
+        raise
 
 
 def _begin_together(run: Engine, requests: StopRequests | None) -> None:

@@ -16,9 +16,10 @@ from goco_mpi.compute import threads
 from goco_mpi.mpi import launcher
 from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.membership.answering_ranks import AnsweringRanks
+from goco_mpi.mpi.membership.first_call import wait_for_start
 from goco_mpi.mpi.membership.members import EndedEarlyError
 from goco_mpi.mpi.membership.timely_ranks import Work
-from goco_mpi.mpi.membership.waiting import limit_of_environment, notices, wait_for_start
+from goco_mpi.mpi.membership.waiting import notices
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.mpi.start import MPI
@@ -27,7 +28,6 @@ from goco_mpi.pieces.rank_groups import default_n_groups
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.pieces.sums import Computation
 from goco_mpi.pieces.terms import Term
-from goco_mpi.protocol.membership import limits
 from goco_mpi.protocol.membership.limits import Phase
 
 T = TypeVar("T")
@@ -65,7 +65,6 @@ class FitRanks(Session):
         if comm is not None and not (launch := launcher.inspect()).is_guess:  # other groups use cores, too
             self.ranks_on_node = max(self.ranks_on_node, launch.n_local)
         self.holders = holders_of_fit(self.size, for_gossip).on_hosts(self.hosts)
-        self.members.presence.limits = limits.of_fit(limit_of_environment())
         self.driver = SumDriver(self, self.holders, in_program=True)
         self.warn_of_hosts(self.holders.hosts_notice)
         self._ended = False
@@ -163,7 +162,7 @@ class FitRanks(Session):
 def job_ranks(for_gossip: bool) -> Ranks:
     """Return all ranks of the job. Collective; only the first call waits for the other ranks."""
     if not exit_hooks.needs_all_ranks(waits=True):
-        wait_for_start(MPI.COMM_WORLD.Ibarrier())
+        wait_for_start(MPI.COMM_WORLD, MPI.COMM_WORLD.Ibarrier())
     if MPI.COMM_WORLD.Get_size() == 1:
         Session().close()  # which checks that the launcher has started no more
         return Ranks()

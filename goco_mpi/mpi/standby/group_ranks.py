@@ -12,12 +12,12 @@ from array import array
 from typing import cast
 
 from goco_mpi.mpi.membership import exit_hooks
+from goco_mpi.mpi.membership.first_call import wait_for_start
 from goco_mpi.mpi.membership.presence import lock
-from goco_mpi.mpi.membership.waiting import ADVICE, notices, wait_for_start
+from goco_mpi.mpi.membership.waiting import notices
 from goco_mpi.mpi.standby.fit_ranks import FitRanks, job_ranks
 from goco_mpi.mpi.start import MPI
 from goco_mpi.pieces.ranks import Ranks
-from goco_mpi.protocol.membership import limits
 
 _all_sums: list[GroupRanks] = []
 
@@ -114,7 +114,7 @@ def _shared_or_new(comm: MPI.Intracomm, for_gossip: bool) -> GroupRanks:
         exit_hooks.cancel(sums.leave, sums.end)
     earlier = next((sums for sums in _all_sums if sums.serves(comm, for_gossip)), None)
     all_have_it = array("i", [earlier is not None])
-    wait_for_start(comm.Iallreduce(MPI.IN_PLACE, all_have_it, MPI.MIN), _check_first_wait)
+    wait_for_start(comm, comm.Iallreduce(MPI.IN_PLACE, all_have_it, MPI.MIN))
     if earlier is not None:
         if all_have_it[0]:
             return earlier
@@ -122,12 +122,6 @@ def _shared_or_new(comm: MPI.Intracomm, for_gossip: bool) -> GroupRanks:
     _all_sums.append(sums := GroupRanks(comm, for_gossip))
     sums.end_with_process(on_all_ranks=False)
     return sums
-
-
-def _check_first_wait(waited_s: float) -> None:
-    """End the job at a limit. A rank that ends before its first fit cannot report that, as it has no session."""
-    if waited_s >= limits.FIT_PROGRESS_S:
-        exit_hooks.abort(f"has waited {limits.FIT_PROGRESS_S:g} s for the other ranks of comm to join a fit. {ADVICE}")
 
 
 @functools.cache

@@ -273,7 +273,7 @@ class PieceSums(SumDriver):
     function : callable (piece, *arguments) -> array_like
     pieces : sequence
         This rank only accesses the pieces that it holds.
-    time_limit_s : float
+    time_limit_s : float or None
     holders : PieceHolders, optional
         Default: as many copies as are advised for this number of ranks.
     """
@@ -283,7 +283,7 @@ class PieceSums(SumDriver):
         session: Session,
         function: Callable[..., Any],
         pieces: Sequence[Any],
-        time_limit_s: float,
+        time_limit_s: float | None,
         holders: PieceHolders | None = None,
     ) -> None:
         if holders is None:

@@ -1,22 +1,26 @@
-"""The timeouts of the waits for a silent or stuck rank, by their phase.
+"""The timeouts of the waits for other ranks, by their phase.
 
-Time in which the whole job was suspended does not count. Three waits have no timeout: the start of MPI, the first
-call of a program, and the wait for the exit of other groups of ranks (`goco_mpi.mpi.membership.roll_call`).
+Each timeout has one default. A key replaces it, and without a key the variable does. Time in which the whole job was
+suspended does not count. No timeout runs for a rank that answers from the program's own code.
 """
 
 from __future__ import annotations
 
 import enum
-import math
 from typing import NamedTuple
 
 VARIABLE = "GOCO_SHUTDOWN_S"
+SILENCE_S = 600.0
+"""Default wait for an unresponsive rank without which a program can go on."""
+END_OF_RUN_S = 60.0
+"""The same at the end of a run, whose ranks have no work of their own left."""
+NEEDED_S = 3600.0
+"""Default wait for something without which the job fails: a rank, the next piece of a sum, or a save."""
+STEPS_PER_DEFAULT = 10
+"""A default grows to so many of the waiting rank's longest steps, up to `NEEDED_S`. Gradients may take minutes."""
 MIN_LIMIT_S = 3.0
 """Shortest silence that ends a wait, as a healthy rank on a busy node may be silent for a second."""
 STOPPED_SET_UP_S = 5.0
-FIT_PROGRESS_S = 3600.0
-"""Two ranks may do something else for long between two fits."""
-FIT_SHARE_S, FIT_END_S = 60.0, 600.0
 
 
 class Phase(enum.Enum):
@@ -48,83 +52,68 @@ class Limit(NamedTuple):
         The limit at most, once the job was asked to stop.
     step_s : float
         The time that a rank which answers may always take for one step of its rounds.
+    is_default : bool
     """
 
-    seconds: float = math.inf
+    seconds: float
     option: str = VARIABLE
-    stopped_s: float = math.inf
+    stopped_s: float = float("inf")
     step_s: float = 0.0
+    is_default: bool = False
 
     def now_s(self, is_stopped: bool) -> float:
         """Return the seconds that hold now."""
         return max(min(self.seconds, self.stopped_s) if is_stopped else self.seconds, MIN_LIMIT_S)
 
+    def after_step(self, seconds: float) -> Limit:
+        """Return the limit for a rank whose own longest step has taken so long."""
+        grown_s = min(STEPS_PER_DEFAULT * seconds, NEEDED_S)
+        return self._replace(seconds=grown_s) if self.is_default and grown_s > self.seconds else self
+
 
 Limits = dict[Phase, Limit]
 
 
-def of_program(variable: Limit | None, has_answers: bool = True) -> Limits:
-    """Return the limits of loops, and of all that has no option but the ``variable`` of the environment.
-
-    Unless a busy rank ``has_answers`` from a thread, it looks silent.
-    """
-    limit = variable or Limit()
-    set_up = limit._replace(stopped_s=STOPPED_SET_UP_S) if has_answers else limit
-    return dict.fromkeys(Phase, limit) | {Phase.SET_UP: set_up, Phase.PROGRESS: Limit()}
+def of_program(variable: Limit | None, has_answers: bool) -> Limits:
+    """Return the limits of fits, loops and the exit. Unless a busy rank ``has_answers`` from a thread, it is silent."""
+    needed = variable or Limit(NEEDED_S)
+    end = variable or Limit(SILENCE_S if has_answers else NEEDED_S, is_default=True)
+    return _table(needed, Limit(NEEDED_S, option=""), end, has_answers)
 
 
-def of_fit(variable: Limit | None) -> Limits:
-    """Return the limits of the estimators."""
-    progress = Limit(FIT_PROGRESS_S, option="")
-    end = variable or Limit(FIT_END_S)
-    return of_program(variable) | {
-        Phase.SUM: _shorter(Limit(FIT_PROGRESS_S), variable),
-        Phase.PROGRESS: progress,
-        Phase.SHARE: Limit(FIT_SHARE_S, option=""),
-        Phase.END: end,
-        Phase.EVALUATION: end,
-    }
-
-
-def of_sums(variable: Limit | None, time_limit_s: float) -> Limits:
+def of_sums(variable: Limit | None, time_limit_s: float | None) -> Limits:
     """Return the limits of ``standby_sum``."""
-    key = Limit(time_limit_s, "time_limit_s")
-    return of_program(variable) | {
-        Phase.SUM: _shorter(key, variable),
-        Phase.PROGRESS: key,
-        Phase.END: _shorter(key, variable)._replace(step_s=time_limit_s),
+    key = _given(time_limit_s, "time_limit_s")
+    progress = key or Limit(NEEDED_S, "time_limit_s")
+    limits = of_program(variable, has_answers=True)
+    return limits | {
+        Phase.SUM: key or limits[Phase.SUM],
+        Phase.PROGRESS: progress,
+        Phase.END: (key or limits[Phase.END])._replace(step_s=progress.seconds),
     }
 
 
-def of_run(
-    variable: Limit | None,
-    has_answers: bool,
-    shutdown_s: float,
-    is_set: bool,
-    sum_wait_s: float | None,
-    limits_rounds: bool = False,
-) -> Limits:
-    """Return the limits of a run. If ``stop.shutdown_s`` ``is_set``, the variable overrules neither key.
+def of_run(variable: Limit | None, has_answers: bool, shutdown_s: float | None, sum_wait_s: float | None) -> Limits:
+    """Return the limits of a run, given the keys of ``[stop]`` that the user has set."""
+    key = _given(sum_wait_s, "stop.sum_wait_s")
+    progress = key or Limit(NEEDED_S, "stop.sum_wait_s")
+    default_end = Limit(END_OF_RUN_S if has_answers else NEEDED_S, "stop.shutdown_s", is_default=True)
+    end = _given(shutdown_s, "stop.shutdown_s") or variable or default_end
+    return _table(key or variable or progress, progress, end, has_answers)
 
-    If ``sum_wait_s`` ``limits_rounds``, it also holds for a round that needs a rank.
-    """
-    overruling = None if is_set else variable
-    end = overruling or Limit(shutdown_s, "stop.shutdown_s")
-    progress = Limit(sum_wait_s or math.inf, "stop.sum_wait_s")
-    needed = _shorter(progress, variable if sum_wait_s is None else overruling)
-    without_key = variable or Limit()
-    round_ = without_key._replace(stopped_s=end.seconds)
+
+def _given(seconds: float | None, option: str) -> Limit | None:
+    return None if seconds is None else Limit(seconds, option)
+
+
+def _table(needed: Limit, progress: Limit, end: Limit, has_answers: bool) -> Limits:
+    """Return the limit of each phase. A request to stop shortens the waits for a rank that is needed."""
+    in_rounds = needed._replace(stopped_s=END_OF_RUN_S if end.is_default else end.seconds)
     return {
-        Phase.SET_UP: needed._replace(stopped_s=STOPPED_SET_UP_S) if has_answers else round_,
-        Phase.ROUND: needed._replace(stopped_s=end.seconds) if limits_rounds and has_answers else round_,
-        Phase.SUM: needed._replace(stopped_s=end.seconds),
+        Phase.SET_UP: needed._replace(stopped_s=STOPPED_SET_UP_S) if has_answers else in_rounds,
+        Phase.ROUND: in_rounds._replace(step_s=progress.seconds),
+        Phase.SUM: in_rounds,
         Phase.PROGRESS: progress,
         Phase.SHARE: end,
-        Phase.END: end,
-        Phase.EVALUATION: end if has_answers else without_key,
-        Phase.EXIT: end if has_answers else without_key,
+        **dict.fromkeys(ENDS, end),
     }
-
-
-def _shorter(key: Limit, variable: Limit | None) -> Limit:
-    return variable if variable is not None and variable.seconds < key.seconds else key

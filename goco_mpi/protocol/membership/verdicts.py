@@ -20,7 +20,7 @@ that may join later.
 
 Of two equal halves, that with the lowest rank is the majority. A minority may itself be cut off from the network. It
 only decides if the directory of the job shows that the silent ranks have stopped. If the network splits a job without a
-directory, two equal halves both continue, and a smaller minority waits without a limit.
+directory, two equal halves both continue, and a smaller minority ends the job `NEEDED_S` after the limit.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ import math
 from collections.abc import Callable
 from typing import NamedTuple
 
-from goco_mpi.protocol.membership.limits import ENDS, Limit, Phase
+from goco_mpi.protocol.membership.limits import ENDS, NEEDED_S, Limit, Phase
 from goco_mpi.protocol.membership.roster import Roster, Standing
 
 ASK_S, MAX_QUESTIONS_PER_S = 0.25, 200
@@ -118,7 +118,8 @@ class WaitRules:
             if excludes and roster.can_spare(suspects):
                 return Verdict(Decision.EXCLUDE, overdue)
             if not (excludes and roster.can_spare(overdue)):
-                return Verdict(Decision.END_JOB, self.suspects(limit_s - SUSPECT_S))  # a node's ranks freeze together
+                # The ranks of a node freeze together.
+                return Verdict(Decision.END_JOB, self.suspects(limit_s - SUSPECT_S, limit.step_s))
         return Verdict(Decision.SAVE, awaited)
 
     def may_decide(self, quiet_s: float | None, limit_s: float) -> bool:
@@ -126,6 +127,8 @@ class WaitRules:
         if self._roster.has_majority_without(self.unreached):
             return True
         if quiet_s is None:
+            if self.waited_s >= limit_s + NEEDED_S:
+                return True
             is_early = self._phase is Phase.SET_UP and self.waited_s < LIMITS_OF_SECOND_HALF * limit_s
             return self._roster.can_spare(self.unreached) and not is_early
         return quiet_s >= min(max(limit_s / 2, MIN_QUIET_S), MAX_QUIET_S)
@@ -148,4 +151,4 @@ class WaitRules:
     @property
     def _watches_steps(self) -> bool:
         """Whether a long step makes a rank stuck. That holds when this rank has no work of its own left."""
-        return self._phase is Phase.SHARE or (self._phase in ENDS and self._roster.n_steps is None)
+        return self._phase in (Phase.ROUND, Phase.SHARE) or (self._phase in ENDS and self._roster.n_steps is None)

@@ -14,15 +14,14 @@ from typing import Any
 from numpy.typing import NDArray
 
 from goco_mpi.config.layout import Layout
-from goco_mpi.config.schema import RunConfig, to_dict
+from goco_mpi.config.schema import CheckpointConfig, RunConfig
 from goco_mpi.core.methods import State
 from goco_mpi.errors import InputError
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.checkpoint_files import CheckpointFiles
-from goco_mpi.record.endings import UNFINISHED
-from goco_mpi.record.outcome import needs_more_rounds
 
+DEFAULT_PERIOD_S = 300.0
 REST = 8.0
 """A rank skips fewer checkpoints when its last one began so many times longer ago than writing it took."""
 FREE_SPACE = "Free some space there, or choose another --out next time"
@@ -31,9 +30,14 @@ CHECK_MOUNT = "Check that directory and its mount on this node"
 Part = tuple[str, dict[str, NDArray[Any]]]
 
 
+def periods_of(config: RunConfig) -> CheckpointConfig:
+    """Return when a run with a directory writes its checkpoints."""
+    return CheckpointConfig(every_s=DEFAULT_PERIOD_S) if config.checkpoint == CheckpointConfig() else config.checkpoint
+
+
 def check_checkpoints(config: RunConfig, files: CheckpointFiles, rank: int, state: State | None) -> None:
     """Raise an `InputError` if a rank cannot write the checkpoints that were asked for. One rank gives its state."""
-    if config.checkpoint.every is not None or config.checkpoint.every_s is not None:
+    if config.checkpoint != CheckpointConfig():
         if state is not None:
             check_storable(state)
         files.check_writable(rank)
@@ -68,7 +72,6 @@ class CheckpointWriter(Observer, ABC):
     Parameters
     ----------
     layout : Layout
-        Without ``checkpoint.every`` and ``every_s`` the only checkpoint is that of a run that has not finished.
     files : CheckpointFiles
     prefix : str
         Name of this rank, for messages about files that cannot be written.
@@ -81,19 +84,18 @@ class CheckpointWriter(Observer, ABC):
     """
 
     def __init__(self, layout: Layout, files: CheckpointFiles, prefix: str) -> None:
-        self._layout, self._config = layout, layout.config.checkpoint
+        self._layout, self._config = layout, periods_of(layout.config)
         self._files = files
         self._prefix = prefix
-        self._periodic = self._config.every is not None or self._config.every_s is not None
-        self._first_id, self._first_step = 0, math.inf
+        self._first_step, self._has_written_final = math.inf, False
         self._spare_after: int | None = None
         self._stride, self._rested_s = 1, 0.0
         self._thread: threading.Thread | None = None
         self.n_written = self.n_skipped = self.n_failed = 0
 
     def start(self, rank: Rounds) -> None:
-        """Note the checkpoint and the step after which this job begins."""
-        self._first_id, self._first_step = rank.exchange.checkpoint_id, rank.counts.rounds
+        """Note the step after which this job begins."""
+        self._first_step = rank.counts.rounds
 
     def save_now(self, rank: Rounds) -> None:
         """Save the present state while the rank waits for a silent one, in a round or after the rounds.
@@ -104,26 +106,29 @@ class CheckpointWriter(Observer, ABC):
             self._save_now(rank)
             self._join()
 
-    def write_final(self, rank: Rounds, config: RunConfig, stopped_by: str, ids: dict[int, int], keeper: int) -> None:
-        """Write the final checkpoint if the run needs one, and wait for it. The call may be repeated with fewer ranks.
+    def write_final(self, rank: Rounds, stopped_by: str, ids: dict[int, int], keeper: int) -> None:
+        """Write the checkpoint before the evaluation, and wait for it. The call may be repeated with fewer ranks.
 
         ``ids`` has the ``checkpoint_id`` of each remaining rank, and ``keeper`` is the rank with the newest round.
         """
         absent = set(range(self._layout.n_workers)) - set(ids)
-        if (
-            stopped_by in UNFINISHED
-            or (rank.has_one_result and needs_more_rounds(stopped_by, to_dict(config)))
-            or (absent and self._layout.without(absent).lost_shards)
-            or (self._periodic and self._may_continue_after(stopped_by))
-        ):
-            self._spare_after = None
-            self._write_final(rank, ids, keeper)
-        else:
-            self._spare_after = max(ids.values()) if self._periodic else self._first_id
+        is_kept = self._may_continue_after(stopped_by) or (absent and self._layout.without(absent).lost_shards)
+        self._spare_after = None if is_kept else max(ids.values())
+        n_failed = self.n_failed
+        self._write_final(rank, ids, keeper)
         self._join()
+        self._has_written_final = self.n_written > 0 and self.n_failed == n_failed and not self._is_writing
+
+    def announce_final(self) -> None:
+        """Print where the training is saved, if `write_final` has succeeded."""
+        if self._has_written_final:
+            sys.stderr.write(
+                f"goco: the training is saved in {str(self._files.directory)!r}. --resume continues it, and "
+                "--warm-start takes its parameters for a changed model.\n"
+            )
 
     def clean_up(self) -> None:
-        """Remove old checkpoints, and those of `save_now` if the run has finished. On one rank, after `write_final`."""
+        """Remove old checkpoints, and the last ones if the solver has ended. On one rank, after `write_final`."""
         if self._spare_after is not None:
             self._files.remove_after(self._spare_after)
         self._files.tidy()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Protocol
 
 from goco_mpi.compute.vectors import Array
@@ -15,6 +15,7 @@ from goco_mpi.mpi.membership.presence import LOOK_S, attend
 from goco_mpi.protocol.actions import Compute, Wait
 from goco_mpi.protocol.gradient_work import GradientWork
 from goco_mpi.protocol.membership.limits import Phase
+from goco_mpi.protocol.membership.verdicts import Needs
 from goco_mpi.protocol.rounds import RankRounds
 
 if TYPE_CHECKING:
@@ -61,11 +62,17 @@ class Transport(Protocol):
         """Send the last message, and complete all transfers with the ranks that remain. Collective."""
 
 
+def _raise(error: Exception) -> None:
+    raise error
+
+
 def drive(
     rank: RankRounds,
     transport: Transport,
     progress_thread: ProgressThread | None = None,
     members: Members | None = None,
+    needs: Needs = len,
+    survive: Callable[[Exception], None] = _raise,
 ) -> None:
     """Go through all rounds of a rank.
 
@@ -78,6 +85,10 @@ def drive(
         Receives messages while a block of the gradient is computed.
     members : Members, optional
         Reports the progress, and watches the waits without a deadline.
+    needs : Needs
+        Of these waits. By default they need all ranks.
+    survive : callable (error) -> None
+        Called with the error of a gradient. If it returns, it must have stopped the run.
     """
     compute_block = rank.worker.gradients.compute_block
     waiting = None if members is None else members.waiting(Phase.ROUND)
@@ -91,9 +102,13 @@ def drive(
             elif transport.progress(time.perf_counter() + LOOK_S):
                 waiting.restart()
             else:
-                waiting.check()
+                waiting.check(needs)
         elif isinstance(action, Compute):
-            in_progress = compute_block() if progress_thread is None else progress_thread.run(compute_block)
+            try:
+                in_progress = compute_block() if progress_thread is None else progress_thread.run(compute_block)
+            except Exception as error:
+                survive(error)
+                in_progress = True  # a rank that has stopped drops its unfinished gradient
             action.done = not in_progress
             if in_progress:
                 transport.take_in_all()

@@ -22,22 +22,32 @@ from goco_mpi.config.layout import (
 )
 from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.methods import State, WorkerContext
+from goco_mpi.core.methods.master import MASTER
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.minibatches import n_rows
 from goco_mpi.core.received_weights import Given
 from goco_mpi.core.step_size import StepSchedule
-from goco_mpi.errors import InputError
+from goco_mpi.errors import InputError, as_disk_error
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment
 from goco_mpi.mpi.gossip.gossip_connection import connect_gossip
 from goco_mpi.mpi.membership.presence import answers
 from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.engine import Engine, Save
-from goco_mpi.mpi.run.finish import Evaluation, RankEnd, check_ends, first_reason, gather_ends, with_verdict
+from goco_mpi.mpi.run.finish import (
+    FAILED_RANK,
+    Evaluation,
+    RankEnd,
+    check_ends,
+    first_reason,
+    gather_ends,
+    with_verdict,
+)
 from goco_mpi.mpi.run.gossip.driver import TimedGradientWork, Transport, drive
 from goco_mpi.mpi.run.gossip.gossip_failures import GossipFailureHandler
 from goco_mpi.mpi.run.gossip.loss_measures import first_curvature, gradient_dissimilarity
 from goco_mpi.mpi.run.gossip.vector_checkpoints import VectorCheckpoints
+from goco_mpi.mpi.run.loading import spare_in_gossip
 from goco_mpi.mpi.run.setup import Control, RankInput
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import thread_advice
@@ -75,6 +85,7 @@ class GossipEngine(Engine):
     def __init__(self, session: Session, problem: RankInput, control: Control) -> None:
         self._tolerance_check: ToleranceCheck | None = None
         self._dissimilarity: float | None = None
+        self._has_all_shards = spare_in_gossip(problem.layout)
         layout, local, on_time = problem.layout, problem.local, problem.loading.readers or session
         is_plain = layout.grid is None and not layout.config.method.preconditioned  # the others save this pass
         if is_plain and isinstance(local, RowObjective):
@@ -149,10 +160,28 @@ class GossipEngine(Engine):
     # --- the rounds ---
 
     def go_through_rounds(self, save: Save) -> None:
-        """See `Engine`. A rank does not save while it waits in a round."""
+        """See `Engine`."""
+        members = self.session.members
         thread = ProgressThread(self.transport.take_in_all) if self.config.method.progress_thread else None
-        with self.session.members.in_rounds(), thread or contextlib.nullcontext():
-            drive(self.rank, self.transport, thread, self.session.members)
+        with members.in_rounds(), members.saving(save), thread or contextlib.nullcontext():
+            drive(self.rank, self.transport, thread, members, lambda ranks: not self.can_spare(ranks), self._survive)
+
+    def can_spare(self, ranks: set[int]) -> bool:
+        """See `Engine`."""
+        layout, options = self.layout, self.config.method
+        if layout.method.exchange == "central":
+            return MASTER not in ranks and len(ranks) < layout.placement.replication.min()
+        if layout.method.exchange != "gossip" or layout.method.in_step or options.message_deadline_s == math.inf:
+            return False
+        return (layout.method.has_standby_holders or options.rates != "stated") and self._has_all_shards(ranks)
+
+    def _survive(self, error: Exception) -> None:
+        """Leave the job after a disk error in a gradient, or else stop the run. Raise any other error again."""
+        if self.disk_error is None or as_disk_error(error) is None:
+            if (fault := self.leave_after(error)) is None:
+                raise error
+            self.disk_error = f"{self.session.prefix} {fault}"
+            self.rank.stop(FAILED_RANK)
 
     def close(self) -> None:
         """See `Engine`."""

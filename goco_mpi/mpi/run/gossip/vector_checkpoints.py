@@ -9,9 +9,11 @@ import time
 from collections import deque
 from collections.abc import Sequence
 from functools import partial
+from typing import Any
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.attendance import MIN_GAP
+from goco_mpi.core.methods import State
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter, Part
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.record.checkpoint_files import LOOSE, CheckpointFiles
@@ -31,7 +33,6 @@ class VectorCheckpoints(CheckpointWriter):
         super().__init__(layout, files, prefix)
         self._next_round = self._next_s = math.inf
         self._start_s = 0.0
-        self._final: tuple[range, int, Part | None] | None = None
         self._written: deque[tuple[int, int]] = deque(maxlen=3)  # the number and the round of each part
         self._watcher: threading.Thread | None = None
         self._has_finished, self._is_over = False, threading.Event()
@@ -58,16 +59,12 @@ class VectorCheckpoints(CheckpointWriter):
             self._make(rank, after_sending=True)
 
     def finish(self, rank: Rounds) -> None:
-        """Write the final checkpoint, unless this rank has written its part of a finished neighbour's.
-
-        A run without regular checkpoints only keeps the copy, until it needs one.
-        """
+        """Write the final checkpoint, unless this rank has written its part of a finished neighbour's."""
         exchange, self._has_finished = rank.exchange, True
         if rank.diverged or exchange.diverged or self._has_final(rank):
             return
-        if self._periodic or exchange.stopped or rank.has_one_result:
-            exchange.final_checkpoint_id = max(exchange.checkpoint_id + 1, exchange.newest_checkpoint_id)
-            self._make(rank)
+        exchange.final_checkpoint_id = max(exchange.checkpoint_id + 1, exchange.newest_checkpoint_id)
+        self._make(rank)
 
     def _save_now(self, rank: Rounds) -> None:
         self._write_present(rank)
@@ -87,10 +84,8 @@ class VectorCheckpoints(CheckpointWriter):
         self._start_thread(accept)
 
     def _write_present(self, rank: Rounds) -> None:
-        """Write the final part if that is still to do. Without one, write a part that no message announces."""
-        if self._final is not None and self._has_finished:
-            self._write(rank, *self._final)
-        elif not (self._has_finished and self._has_final(rank)):
+        """Write a part that no message announces, unless this rank has written its final one."""
+        if not (self._has_finished and self._has_final(rank)):
             number = rank.exchange.checkpoint_id + 1
             part = self._copy(rank, rank.state_dict() | {LOOSE: True})
             self._write(rank, range(number, number + 1), rank.round, part)
@@ -144,14 +139,22 @@ class VectorCheckpoints(CheckpointWriter):
         due = range(exchange.checkpoint_id + 1, max(exchange.checkpoint_id + 1, exchange.newest_checkpoint_id) + 1)
         ids = (due if exchange.final_checkpoint_id else self._not_skipped(due))[-2:]  # ending ranks may begin two
         exchange.checkpoint_id = due[0]  # messages with this id or a later one do not belong to the state
-        loose = {LOOSE: True} if exchange.n_failed else {}
+        # Ranks that need states of one round do not reach a time in the same round.
+        is_untimely = self._layout.method.in_step and self._config.every is None and not self._has_finished
+        loose = {LOOSE: True} if exchange.n_failed or is_untimely else {}
         part = self._copy(rank, rank.state_dict(after_sending) | loose) if ids else None
         exchange.checkpoint_id = due[-1]
         self._schedule(max(rank.round, exchange.newest_round))
-        if self._periodic:
-            self._write(rank, ids, rank.round, part, is_watched=not exchange.final_checkpoint_id)
-        else:
-            self._final = ids, rank.round, part
+        self._write(rank, ids, rank.round, part, is_watched=not exchange.final_checkpoint_id)
+
+    def _copy(self, rank: Rounds, state: dict[str, Any]) -> Part | None:
+        """See `CheckpointWriter`. If a method of the user has its own class of state, it begins again at the mean."""
+        from goco_mpi.record.flatten import flatten
+
+        try:
+            return flatten(state)
+        except TypeError:
+            return super()._copy(rank, state | {"state": State(rank.params), LOOSE: True})
 
     def _write(self, rank: Rounds, ids: range, round_: int, part: Part | None, is_watched: bool = False) -> None:
         """Start a thread that writes a part. Another one may then watch whether the other ranks write theirs."""

@@ -16,6 +16,7 @@ from goco_mpi.linear.covariance import Covariance
 from goco_mpi.linear.objectives.features import nbytes
 from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.mpi.large_messages import broadcast
+from goco_mpi.mpi.run.checkpoint.checkpoint_writer import periods_of
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.engine import Engine, Save
 from goco_mpi.mpi.run.evaluate import summed
@@ -69,7 +70,7 @@ class SumEngine(Engine):
         layout, config = self.layout, self.config
         self._driver = driver = SumDriver(self.session, layout.piece_holders, comm=self.session.comm.plain)
         driver.rules.sums.expect_late(self.on_time.late)
-        intervals = [1] if self.needs.params else _join_intervals(config)
+        intervals = [1] if self.needs.params else _join_intervals(config, self.checkpoints is not None)
         rank = SumRounds(
             state, driver.rules, layout.stragglers, context, config.rounds, observers, time.perf_counter, intervals
         )
@@ -99,6 +100,10 @@ class SumEngine(Engine):
             driver.drive(rank.run(), compute, survives_loss=True)
         finally:
             driver.stop_answering()
+
+    def can_spare(self, ranks: set[int]) -> bool:
+        """See `Engine`."""
+        return not self.layout.piece_holders.lost(ranks)
 
     def close(self) -> None:
         """See `Engine`."""
@@ -210,6 +215,7 @@ class SumEngine(Engine):
         return n_rows / max(len(own), 1), n_bytes / max(len(own), 1)
 
 
-def _join_intervals(config: RunConfig) -> list[int]:
+def _join_intervals(config: RunConfig, has_checkpoints: bool) -> list[int]:
     """Return the numbers of rounds after which a solver in slices joins its parameters."""
-    return [every for every in (config.record.every, *join_intervals(config.checkpoint)) if every is not None]
+    of_checkpoints = join_intervals(periods_of(config)) if has_checkpoints else ()
+    return [every for every in (config.record.every, *of_checkpoints) if every is not None]

@@ -1,0 +1,34 @@
+"""Wait at the beginning of a call for ranks that send no heartbeats yet."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+from goco_mpi.errors import SilenceError, ranks_text
+from goco_mpi.mpi import polling
+from goco_mpi.mpi.membership import last_meeting
+from goco_mpi.mpi.membership.pings import Pings
+from goco_mpi.mpi.membership.presence import hosts, job_ranks_of
+from goco_mpi.mpi.membership.waiting import ADVICE, notices
+from goco_mpi.mpi.start import MPI
+from goco_mpi.protocol.membership import limits
+from goco_mpi.protocol.membership.verdicts import ERROR_DELAY_S
+
+
+def wait_for_start(
+    comm: MPI.Intracomm, request: MPI.Request, check: Callable[[], None] = lambda: None, period_s: float = 1.0
+) -> None:
+    """Complete a collective call of ``comm``, and call ``check`` in each period. An unresponsive rank ends the job."""
+    began_s, pings = time.perf_counter(), None
+    notices.is_joining = True
+    while not polling.wait(request, time.perf_counter() + period_s):
+        notices.note_wait(time.perf_counter() - began_s)
+        check()
+        pings = pings or Pings(job_ranks_of(comm))
+        if silent := pings.unanswered():
+            if MPI.COMM_WORLD.Get_rank() != min(set(job_ranks_of(comm)).difference(silent)):
+                time.sleep(ERROR_DELAY_S)  # one message is enough
+            fact = f"{ranks_text(silent)} did not join this call within {limits.NEEDED_S:g} s, and did not answer."
+            last_meeting.fail(SilenceError(f"{fact} {ADVICE}", {rank: hosts.get(rank, "?") for rank in silent}))
+    notices.is_joining = False
