@@ -48,8 +48,9 @@ os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONP
 gc.set_threshold(50_000)  # as in the programs that the tests start
 
 # These have no examples to run. The first have the same name in every directory, and the second needs PyTorch.
-# An import of the third would give all pages of the manual their full numbers of ranks and rounds.
-collect_ignore_glob = ["*conftest.py", "*seeded_loops.py", "*docs/outputs.py"]
+# An import of the third would give all pages of the manual their full numbers of ranks and rounds, and one of
+# the fourth would shorten the timeouts of all tests.
+collect_ignore_glob = ["*conftest.py", "*seeded_loops.py", "*docs/outputs.py", "*short_timeouts.py"]
 
 # Open MPI's own settings for more ranks than cores, as root in a container; others ignore them.
 os.environ.setdefault("OMPI_MCA_mpi_yield_when_idle", "1")

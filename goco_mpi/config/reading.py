@@ -31,7 +31,6 @@ from goco_mpi.config.matrix_input import with_matrix
 from goco_mpi.config.own_model_keys import EDITION_OF_OWN_MODELS, has_own_model, with_checksum, with_short_max_age
 from goco_mpi.config.penalty_search import PENALTIES, with_search
 from goco_mpi.config.schema import (
-    DEFAULT_WAIT_S,
     NODE_KEYS,
     MethodOptions,
     PlacementConfig,
@@ -177,8 +176,6 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
         config = replace(config, rounds=config.default_rounds)
     if config.switches.hashes_late and "max_categories" not in tables.get("data", {}):
         config = replace(config, data=replace(config.data, max_categories="auto"))
-    if config.switches.limits_all_waits and method.kind != EXACT and config.stop.sum_wait_s is None:
-        config = replace(config, stop=replace(config.stop, sum_wait_s=DEFAULT_WAIT_S))
     config = with_short_max_age(config, given)
     if "learning_rate_scale" not in given:
         config = with_rate_of_schedule(config)

@@ -188,11 +188,6 @@ NODE_KEYS = ("placement.ranks_per_node", "placement.nodes")
 """The keys that a job fills in from its hosts."""
 
 
-DEFAULT_WAIT_S = 3600.0
-"""Default of ``stop.sum_wait_s`` from edition 4 on, except with ``lbfgs``. For the other methods ``goco init`` writes
-no table ``[stop]``, as scripts append their own."""
-
-
 class StopConfig(Table, frozen=True):
     """When the run ends before its last round."""
 
@@ -206,13 +201,13 @@ class StopConfig(Table, frozen=True):
     """End this long before the time limit of the batch job, if the scheduler gives one. At most half of the time that
     is left at the start."""
     shutdown_s: Annotated[Seconds, POSITIVE] = 60.0
-    """Time that finished ranks wait for a silent one. Then they write the result and end the job without it."""
+    """Time that finished ranks wait for a silent one. Then they write the result and end the job without it. The
+    default grows to ten of a rank's longest gradients."""
     on_lost_shard: Annotated[str, one_of("stop", "continue")] = "stop"
     """Reaction if all ranks that hold a shard have failed: ``stop`` with an error, or ``continue`` without it."""
     sum_wait_s: Annotated[Seconds, POSITIVE] | None = None
-    """Time that an exact sum waits without progress, as when all holders of a shard are frozen, and that loading
-    waits for a silent rank. From edition 4 on, also a round without a deadline. Then the job is aborted. Default: no
-    limit, but from edition 4 on an hour for other methods than ``lbfgs``."""
+    """Time that the loading or a round waits for a silent rank that it needs, and that an exact sum waits without
+    progress. Then the run is saved, and the job ends with an error. Default: an hour."""
 
     @property
     def has_shutdown_s(self) -> bool:
@@ -255,7 +250,8 @@ class CheckpointConfig(Table, frozen=True):
     """Rounds between two checkpoints."""
     every_s: Annotated[Seconds, POSITIVE] | None = None
     """Seconds between two checkpoints. ``exact_diffusion`` and ``chebyshev`` can only be saved by rounds: edition 1
-    refuses this key for them, and edition 2 saves them every 10 rounds unless ``every`` is set."""
+    refuses this key for them, and edition 2 saves them every 10 rounds unless ``every`` is set. Without either key, a
+    run with a directory is saved every 300 s."""
 
 
 class CheckConfig(Table, frozen=True):
@@ -287,8 +283,8 @@ class RunConfig(Table, frozen=True):
     edition: Annotated[int, unit("version"), msgspec.Meta(ge=FIRST_EDITION, le=EDITION)] = FIRST_EDITION
     """Selects a set of defaults. ``goco init`` writes the newest. From edition 2 on, large jobs need less time and
     memory, and have other test rows. Edition 3 gives better models of tables. With edition 4, large jobs of
-    ``lbfgs`` and of gossip end sooner. Gossip then keeps the copies of a shard on different hosts, and waits at most an
-    hour for a rank. A model of your own has 4 by default."""
+    ``lbfgs`` and of gossip end sooner. Gossip then keeps the copies of a shard on different hosts. A model of your own
+    has 4 by default."""
     check: CheckConfig = CheckConfig()
 
     @property

@@ -104,11 +104,10 @@ def test_a_run_names_the_chosen_penalty(init, capsys, settings, is_named):
     assert ("as goco init has chosen" in "".join(capsys.readouterr())) == is_named
 
 
-@pytest.mark.parametrize("method", ["goco", "allreduce"])
-def test_the_waits_have_a_limit_and_a_script_can_append_its_own(init, method):
+@pytest.mark.parametrize("method", ["goco", "lbfgs"])
+def test_a_script_can_append_its_own_stop_table(init, method):
     Path("own.toml").write_text(init("least_squares", "--method", method, n_shops=2) + "\n[stop]\ntime_limit_s = 600")
-    assert read_config("wide.toml").stop.sum_wait_s == read_config("own.toml").stop.sum_wait_s == 3600
-    assert read_config("wide.toml", ["edition=3"]).stop.sum_wait_s is None
+    assert read_config("own.toml").stop.time_limit_s == 600
 
 
 @pytest.mark.parametrize(("placement", "kept"), [("cyclic", None), ("uncoded", None), ("pairwise_balanced", 2)])

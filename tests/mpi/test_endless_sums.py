@@ -17,7 +17,7 @@ from goco_mpi.protocol.membership import limits
 from goco_mpi.mpi.start import MPI
 
 if MPI.COMM_WORLD.rank == 0:
-    piece_sums.LONGEST_WAIT_S, waiting.NO_PROGRESS_S, limits.FIT_PROGRESS_S = 0.05, 1.0, 1.5
+    piece_sums.LONGEST_WAIT_S, waiting.NO_PROGRESS_S, limits.NEEDED_S = 0.05, 1.0, 1.5
 else:
     piece_sums.SumDriver.compute = lambda *arguments, **named: threading.Event().wait()
 """

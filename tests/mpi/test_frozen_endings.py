@@ -7,7 +7,7 @@ import time
 
 import numpy as np
 import pytest
-from frozen_jobs import EXPERIMENT, HOST, LIMIT_S, Job
+from frozen_jobs import HOST, LIMIT_S, Job
 
 import goco_mpi
 from goco_mpi.cli.main import main
@@ -164,8 +164,7 @@ def test_loading_names_the_host_and_obeys_limits_and_requests(start, cause, monk
 
 
 @pytest.mark.medium
-def test_edition_4_limits_a_round_without_a_deadline(mpiexec, tmp_path, monkeypatch):
-    monkeypatch.setattr("frozen_jobs.EXPERIMENT", EXPERIMENT.replace("edition = 2", "edition = 4"))
+def test_the_key_limits_a_round_without_a_deadline(mpiexec, tmp_path):
     keys = 'method = {kind = "allreduce"}\nstop = {sum_wait_s = 3}'
     job = Job(mpiexec, tmp_path, "lbfgs", 1, "early", n_ranks=3, limit_s=None, keys=keys)
     assert job.wait() == 1, job.log

@@ -99,13 +99,11 @@ goco_mpi.LogisticRegression(fit_intercept=False, out="out").fit("rows.csv", "y")
 
 
 @pytest.mark.medium
-@pytest.mark.variants("all")
-@pytest.mark.parametrize("limit_s", [None, 600])
-def test_a_fit_never_overlooks_the_files_of_a_silent_rank(mpiexec, tmp_path, limit_s):
+def test_a_fit_never_overlooks_the_files_of_a_silent_rank(mpiexec, tmp_path):
     program = """
 import ctypes
-from goco_mpi.protocol.membership import attempts, limits
-attempts.BUSY_S = limits.FIT_END_S = 1.0
+from goco_mpi.protocol.membership import attempts
+attempts.BUSY_S = 1.0
 goco_mpi.Ridge().fit("rows.csv", "y")
 header, *rows = open("rows.csv")
 for part, out in enumerate([None, "out"]):
@@ -117,11 +115,9 @@ for part, out in enumerate([None, "out"]):
         os.renames("part", f"parts/{part}.csv")
     goco_mpi.LogisticRegression(fit_intercept=False, out=out).fit("parts", "y")
 """
-    job = Job(mpiexec, tmp_path, RANK + program, n_ranks=3, limit_s=limit_s)
-    if job.wait() == 0:
-        job.check_model()
-    else:
-        assert limit_s is None and "'parts' has changed since the fit began without rank 0" in job.log, job.log
+    job = Job(mpiexec, tmp_path, RANK + program, n_ranks=3, limit_s=None)
+    assert job.wait() == 0, job.log
+    job.check_model()
 
 
 @pytest.mark.medium
@@ -206,11 +202,11 @@ def test_a_fault_of_all_disks_has_the_code_of_a_failed_run(session, tmp_path, mo
     [
         ("", (600, 600)),
         ("shutdown_s = 60.0", (600, 60)),
-        ("sum_wait_s = 3600", (600, 600)),
-        ("sum_wait_s = 3600\nshutdown_s = 60", (3600, 60)),
+        ("sum_wait_s = 3600", (3600, 600)),
+        ("sum_wait_s = 90\nshutdown_s = 60", (90, 60)),
     ],
 )
-def test_the_variable_does_not_overrule_shutdown_s(tmp_path, monkeypatch, keys, expected):
+def test_the_variable_replaces_defaults_but_no_keys(tmp_path, monkeypatch, keys, expected):
     found, close = [], Members.close
 
     def note_limits(members):

@@ -3,7 +3,7 @@
 Each of the ranks, such as 0,2, stops itself at one of MOMENTS, or so many calls of the package's functions after it.
 It wakes up after the pause, or never. The model goes into the directory ``out``, or else into ``model.npy``.
 With the variables of ``host_faults.py``, the host of the rank gets that fault instead. With that of
-``unequal_nodes.py``, the nodes have these speeds.
+``unequal_nodes.py``, the nodes have these speeds. With SHORT_TIMEOUTS, the defaults are seconds.
 """
 
 import os
@@ -16,6 +16,7 @@ import goco_mpi
 
 STEPS = "StandbySum._end_round", "RankRounds._current_encoding", "PartialMeans.average_with_note"
 MOMENTS = {
+    "before loading": (("_load_rows",), 1),
     "timing": (("_times_of_all",), 1),
     "loading": (("load_rows",), 1),
     "parsing": (("open_source",), 1),
@@ -174,6 +175,8 @@ if __name__ == "__main__":
 
         readers.SMALL_BYTES = 0
     rank, fault = os.environ.get("PMI_RANK") or os.environ["PMIX_RANK"], freeze
+    if "SHORT_TIMEOUTS" in os.environ:
+        import short_timeouts  # noqa: F401
     if "NODES" in os.environ:
         import unequal_nodes
 

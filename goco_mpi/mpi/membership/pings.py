@@ -68,7 +68,7 @@ def _answer() -> None:
     while not _has_ended.wait(LOOK_S):
         if time.perf_counter() - began_s < limits.SILENCE_S:
             continue
-        with _lock:
+        with _lock, contextlib.suppress(AttributeError):  # the import of mpi4py may be under way
             mpi = rank_process.running_mpi()
             if _has_ended.is_set() or mpi is None or mpi.Query_thread() < mpi.THREAD_MULTIPLE:
                 continue
