@@ -16,9 +16,6 @@ program=("${1:?give the Python program after the script}" "${@:2}")
 unset OMP_NUM_THREADS # site.sh may set it; otherwise each rank gets the cores of its node
 export MV2_ENABLE_AFFINITY=0 MVP_ENABLE_AFFINITY=0 # MVAPICH would bind each rank to one core, and allow no threads
 
-# Exclude a node after ten minutes of silence. Raise this if one call of yours holds Python's lock for longer.
-export GOCO_SHUTDOWN_S="${GOCO_SHUTDOWN_S:-600}"
-
 # Modules and environment. If srun starts each rank alone, add export SLURM_MPI_TYPE=pmi2 (Open MPI: pmix) there.
 [ -r ./site.sh ] || { echo "./site.sh is missing in $PWD (modules and environment)." >&2; exit 2; }
 # shellcheck source=/dev/null
