@@ -105,6 +105,7 @@ class Session(Ranks):
         self.rank, self.size = private.Get_rank(), private.Get_size()
         self._node_cores = launcher.node_cores()  # reads files, which is too slow for each check for messages
         self.members = Members(private, self.hosts, self.poll_s)
+        self.members.have_just_met = is_hurried
         try:
             self.members.presence.limits = limits.of_program(limit_of_environment(), answers.are_possible)
         except GocoError as error:

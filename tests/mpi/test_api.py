@@ -386,7 +386,7 @@ def test_a_running_job_can_be_watched() -> None:
         experiment = {**EXPERIMENT, "rounds": 10**8}
         train(experiment, out=out, callback=callback if session.rank == 0 else None)
         session.barrier()
-        assert sorted(path.name for path in directory.iterdir()) == ["run"]
+        assert sorted(path.name for path in directory.iterdir()) == ["run", "run.checkpoints"]
         if session.rank == 0:
             assert len(seen) == 1
         for found in seen:

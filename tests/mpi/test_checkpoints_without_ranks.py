@@ -1,6 +1,5 @@
 """Checkpoints while a rank stands still. A copy of their directory stands for the files that a killed job leaves."""
 
-import contextlib
 import json
 import shutil
 import threading
@@ -11,7 +10,6 @@ import pytest
 from mpi4py import MPI
 
 from goco_mpi import train
-from goco_mpi.errors import InputError
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter
 from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.protocol.observer import Observer
@@ -173,13 +171,11 @@ def test_checkpoints_by_time_and_of_a_master_go_on(folder, kind, period):
 def test_ranks_that_wait_at_the_end_save_their_state(folder, kind, error):
     tables = gossip(folder, kind)
     train({**tables, "rounds": 7}, out=folder / "run", observers=[Freeze(folder, 0, saves=True)])
-    assert not directory_of(folder / "run").exists()
-    assert rounds_in(folder / "killed") == [7]
+    assert rounds_in(folder / "run") == rounds_in(folder / "killed") == [7]
     resumed = train({**tables, "rounds": 300}, out=folder / "killed", resume=True)
     assert resumed.history[0]["round"] == 7
     np.testing.assert_allclose(resumed.x, BEST, atol=error)
-    with pytest.raises(InputError, match="lacks some ranks") if kind == "allreduce" else contextlib.nullcontext():
-        assert replay(read_run(folder / "killed")).agrees
+    assert replay(read_run(folder / "killed")).agrees
 
 
 @pytest.mark.parametrize("until", [6, np.inf])
@@ -210,10 +206,10 @@ def test_a_stop_during_a_freeze_saves_the_last_round(folder, stopping):
 
 @pytest.mark.parametrize("kind", ["lbfgs", "goco"])
 def test_only_a_converged_provisional_result_is_final(folder, kind):
-    tables, rounds = {**SUMS, "method": {"kind": kind}, "rounds": 100}, []
+    tables = {**SUMS, "method": {"kind": kind}, "rounds": 100}
     train(tables, out=folder / "run")
     if WORLD.rank == 0:
         run = read_run(folder / "run").run
         (folder / "run" / "run.json").write_text(json.dumps(run | {"result": run["result"] | {"provisional": True}}))
-    train(tables, out=folder / "run", resume=True, callback=lambda round_, _: rounds.append(round_))
-    assert bool(WORLD.allreduce(rounds)) == (kind == "goco")
+    train(tables, out=folder / "run", resume=True)
+    assert ("provisional" in read_run(folder / "run").run["result"]) == (kind == "lbfgs")

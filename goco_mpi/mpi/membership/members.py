@@ -17,7 +17,7 @@ from goco_mpi.mpi.membership.presence import Presence, answers
 from goco_mpi.mpi.membership.waiting import ADVICE, RankWait, exclude, exclusion_error
 from goco_mpi.mpi.polling import MAX_PAUSE_S, pause
 from goco_mpi.mpi.start import MPI
-from goco_mpi.protocol.membership.limits import Phase
+from goco_mpi.protocol.membership.limits import NEEDED_S, Phase
 from goco_mpi.protocol.membership.roster import Missing
 from goco_mpi.protocol.membership.verdicts import SUSPECT_S
 
@@ -58,6 +58,8 @@ class Members:
         The ranks that may not have begun the present fit.
     is_together : bool
         Whether this rank is in the action of `together`.
+    have_just_met : bool
+        Whether the next new communicator needs no barrier, which would wait for a slow rank once more.
     """
 
     def __init__(self, comm: MPI.Intracomm, hosts: Sequence[str], poll_s: float) -> None:
@@ -68,7 +70,7 @@ class Members:
         self._save: Callable[[list[int]], None] | None = None
         self.named_late: set[int] = set()
         self.unseen: set[int] = set()
-        self.is_together = False
+        self.is_together = self.have_just_met = False
         self._use(comm)
 
     @property
@@ -286,12 +288,17 @@ class Members:
 
     @contextlib.contextmanager
     def _blocking(self) -> Iterator[None]:
-        """Guard a collective call that blocks. All ranks first come to it."""
-        with answers.turn(False), contextlib.ExitStack() as stack:
-            if self._rules.size > 1:
+        """Guard a collective call that blocks. All ranks first come to it, unless they `have_just_met`."""
+        have_met, self.have_just_met = self.have_just_met, False
+
+        def limit_s() -> float:
+            return NEEDED_S if have_met else self.presence.limit_s(Phase.SET_UP)
+
+        with answers.turn(False):
+            if self._rules.size > 1 and not have_met:
                 self.barrier()
-                stack.enter_context(last_meeting.making_communicator(lambda: self.presence.limit_s(Phase.SET_UP)))
-            yield
+            with last_meeting.making_communicator(limit_s):
+                yield
 
     def _await_loss(self) -> bool:
         """Wait for the news of a rank whose loss has caused an error; return whether it has come."""
