@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import csv
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import numpy as np
 import pyarrow as pa
@@ -17,7 +18,7 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.tables.arrays import of_numpy, texts, where
 from goco_mpi.errors import InputError, RunError
-from goco_mpi.record.atomic_files import atomic_file
+from goco_mpi.record.output_file import FileKind
 
 _FORMULA = re.compile(r"(?!\s*[-+][0-9.]*([0-9][eE][-+]?[0-9]+)?\Z)(\s*[-+=@]|[\t\r])")
 """The beginning of text that a spreadsheet evaluates. A number with a sign is no formula."""
@@ -30,6 +31,15 @@ _SPECIAL = re.compile(r'[,;"\t\r\n]')
 _TEXT = pa.large_string()
 _AS_IN_PYTHON = {r"0\.00000([1-9])(\d*)$": r"\1.\2e-6", r"0\.0000([1-9])(\d*)$": r"\1.\2e-5", r"\.e": "e"}
 """Arrow writes an exponent below 1e-6, and Python below 1e-4."""
+MAX_HEADER_BYTES = 1 << 22
+
+
+def _are_of_coefficients(names: list[str]) -> bool:
+    from goco_mpi.report.coefficients import UNCERTAINTY
+
+    if names[:3] != ["name", "column", "value"] or "coefficient" not in names[3:5]:
+        return False
+    return set(names[names.index("coefficient") + 1 :]) <= {*UNCERTAINTY, "if_missing"}
 
 
 class Output:
@@ -55,6 +65,24 @@ class Output:
         self._needs_mark = _CONVERTED.fullmatch if of_coefficients else _FORMULA.match
         self._may_change = "^" if of_coefficients else rf"^[^\pL\pN]|^$|{_SPECIAL.pattern}"
         self.is_parquet = path is not None and path.suffix.lower() == ".parquet"
+        self._has_own_columns = _are_of_coefficients if of_coefficients else self._are_of_predictions
+        self._kind = FileKind(self._content, self._option, self._is_own)
+
+    def _is_own(self, file: BinaryIO) -> bool:
+        """Return whether an existing file has the columns of this kind of output. Neither format has other marks."""
+        try:
+            if self.is_parquet:
+                import pyarrow.parquet
+
+                return self._has_own_columns(pyarrow.parquet.read_schema(file).names)
+            return self._has_own_columns(next(csv.reader([file.readline(MAX_HEADER_BYTES).decode()])))
+        except (ValueError, csv.Error, pa.ArrowException):
+            return False
+
+    def _are_of_predictions(self, names: list[str]) -> bool:
+        """Return whether there is the prediction, and besides only probabilities and the keys of this output."""
+        others = {name.removeprefix("'") for name in names if not name.startswith("probability_")}
+        return "prediction" in others and others <= {name.removeprefix("'") for name in self._names}
 
     def check(self, force: bool, inputs: Sequence[str]) -> None:
         """Check that the output can be written, and replaces nothing by mistake."""
@@ -70,6 +98,7 @@ class Output:
                 )
             if path.exists() and any(map(path.samefile, inputs)):
                 raise InputError(f"{option} {str(path)!r} is part of the input. Choose another {option}.")
+            self._kind.check(path)
             if path.exists() and not force:
                 raise InputError(f"The file {str(path)!r} exists. Choose another {option}, or replace it with --force.")
 
@@ -137,7 +166,9 @@ class Output:
         try:
             with ExitStack() as stack:
                 file = (
-                    stack.enter_context(atomic_file(self._path)) if self._path else getattr(sys.stdout, "buffer", None)
+                    stack.enter_context(self._kind.opened(self._path))
+                    if self._path
+                    else getattr(sys.stdout, "buffer", None)
                 )
                 yield write
         except BrokenPipeError:

@@ -43,6 +43,7 @@ def run(options: argparse.Namespace) -> int:
     has_other_tables = options.scaling or options.targets or options.figure or options.best or options.round is not None
     if options.base and (has_other_tables or (len(options.runs) > 1 and not options.html)):
         raise InputError("--base is for the coefficients of one run or fit, or for a page. Run goco report twice.")
+    _check_files(options)
     if options.coefficients:
         if has_other_tables or needs_times or len(options.runs) > 1:
             raise InputError("--coefficients needs one run or fit, and goes with --html only. Run goco report twice.")
@@ -122,6 +123,15 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
+def _check_files(options: argparse.Namespace) -> None:
+    """Refuse a file that must not be replaced, before any other is written."""
+    from goco_mpi.report.report_files import FIGURE, PAGE, TIMELINE
+
+    for kind, path in ((PAGE, options.html), (FIGURE, options.figure), (TIMELINE, options.timeline)):
+        if path is not None:
+            kind.check(path)
+
+
 def _with_warning(record: RunRecord) -> RunRecord:
     """Warn of an unfinished run that has no headline."""
     if record.unfinished:
@@ -169,12 +179,13 @@ def _write_coefficients(options: argparse.Namespace) -> None:
 
 def _write_page(options: argparse.Namespace, is_fit: bool = False) -> None:
     from goco_mpi.report import page, run_report
+    from goco_mpi.report.report_files import PAGE
 
     if is_fit:
         text = page.build_of_fit(options.runs[0], options.base)
     else:
         text = page.build([run_report.read(path) for path in options.runs], options.gap, options.base)
-    page.write(text, options.html)
+    PAGE.write(options.html, text.encode())
     print(f"page in {options.html}")
 
 

@@ -22,7 +22,7 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.config.compatibility import with_rates
     from goco_mpi.config.penalty_search import with_one_fit
     from goco_mpi.config.reading import read_config
-    from goco_mpi.record import run_directory
+    from goco_mpi.record import checkpoint_files, run_directory
     from goco_mpi.record.claim import Claim
     from goco_mpi.record.problems import find_problem
     from goco_mpi.simulate.simulated_rounds import simulate_experiment
@@ -44,7 +44,9 @@ def run(options: argparse.Namespace) -> int:
                     outcome, environment["simulator"] = _simulate_in_time(config, options.ranks, progress.show)
                 else:
                     outcome = simulate_experiment(config, options.ranks, progress.show)
-        result = run_directory.write_run(out, config, environment, outcome, options.force, claim.check)
+        result = run_directory.write_run(out, config, environment, outcome, options.force, claim.check, is_checked=True)
+        if options.force:  # --resume would continue the replaced run
+            checkpoint_files.remove_all(checkpoint_files.directory_of(out))
     if not options.quiet:
         experiment_commands.print_result(out)
     if (problem := find_problem(config, result, out)) is not None:

@@ -15,15 +15,15 @@ from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.config.store_manifest import MANIFEST, SCHEMA_VERSION, Manifest, write_manifest
+from goco_mpi.config.store_manifest import SCHEMA_VERSION, Manifest, write_manifest
 from goco_mpi.data import store_format
 from goco_mpi.data.readers import open_source
 from goco_mpi.data.source import Source, Values
 from goco_mpi.data.split import PARTITIONS_BY_TARGET, split, train_test_by_keys
 from goco_mpi.data.standardize import from_moments
+from goco_mpi.data.store_listing import STORE
 from goco_mpi.errors import RunError
 from goco_mpi.pieces.ranks import Ranks
-from goco_mpi.record.atomic_files import atomic_directory, check_output
 
 Progress = Callable[[str, int, int], None]
 
@@ -55,7 +55,7 @@ def make_store(
     seed : int
     out : Path
     force : bool
-        Whether to replace an existing store.
+        Whether to replace an existing store. Other files in its directory stay.
     origin : dict
         The source and software, for the manifest.
     progress : callable (step, row, n_rows) -> None
@@ -72,12 +72,12 @@ def make_store(
     RunError
         If the store cannot be written. An existing store is then unchanged.
     """
-    check_output(out, force, option="OUT", kind="shard store", marker=MANIFEST)
+    STORE.check_before_work(out, force)
     with open_source(config, seed, streaming=True) as source:
         owners, sizes, sites = _owners(config, source, seed)
         origin = origin if sites is None else origin | {"sites": sites}
         try:
-            with atomic_directory(out) as fresh:
+            with STORE.writing(out) as fresh:
                 manifest = _Writer(fresh, source, owners, sizes, progress).write(_fixed_keys(config), origin)
                 write_manifest(fresh, manifest)
         except OSError as error:

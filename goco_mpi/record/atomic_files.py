@@ -1,10 +1,11 @@
-"""Write files and directories atomically: a reader sees the old version or the complete new one.
+"""Write files and directories atomically: a reader sees the old version or the complete new one, but no mix.
 
 The new version is written under a temporary name in the same directory, flushed to disk and renamed. This also holds
 after a crash or a power failure. A killed process may leave a temporary file ``.NAME.*``, which can be deleted.
 
-A directory that cannot be renamed, such as the volume of a container, is replaced file by file. Its JSON file, by which
-readers know it, is removed first and added last.
+An existing directory is replaced file by file. So it keeps its foreign files, and may be a volume or the working
+directory of a shell. Its marker, by which readers know it, is removed first and added last. Only files of goco ever
+move into a temporary directory.
 
 A writer may freeze at any line, and wake after another rank has written in its place. So each of its renames leads from
 or to a temporary name, and the next writer takes these names away. The renames of the first one then fail.
@@ -17,16 +18,20 @@ import errno
 import os
 import re
 import shutil
+import stat
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from goco_mpi.errors import InputError
-
 COMPANIONS = (".checkpoints", ".status")
 _FILLING = "goco"
-_REPLACED = ".replaced"
+FILLING_PREFIX = f".{_FILLING}."
+"""The beginning of the temporary directories inside a directory that is being replaced."""
+TRIAL_BYTES = 4096
+_REPLACED = ".earlier"
+"""Not ``.replaced``: such a directory of release 0.6.0 or earlier may have foreign files, and must stay."""
+_MARKERS = ("run.json", "manifest.json")
 
 
 def companion(out: Path, suffix: str) -> Path:
@@ -56,52 +61,24 @@ def _is_fixed(out: Path) -> bool:
     return any(line.split(b" ")[4] == name for line in mounts)
 
 
-def _content(directory: Path) -> list[Path]:
-    """Return the entries that a new version of a directory replaces, JSON files first."""
-    kept = (*COMPANIONS, f".{_FILLING}.", "lost+found", ".snapshot", ".nfs")
-    entries = [path for path in directory.iterdir() if not path.name.startswith(kept)]
-    return sorted(entries, key=lambda path: path.suffix != ".json")
-
-
-def check_output(out: Path, force: bool, option: str, kind: str, marker: str) -> None:
-    """Check that an output directory can be written and that nothing else is overwritten.
-
-    Parameters
-    ----------
-    out : Path
-    force : bool
-        Whether an earlier output of the same kind may be replaced.
-    option : str
-        The option that sets ``out``, such as ``--out``, for the error message.
-    kind : str
-        The kind of directory, such as ``run directory``, for the error message.
-    marker : str
-        A file that every directory of this kind contains.
-
-    Raises
-    ------
-    InputError
-        If ``out`` exists and ``force`` is False, if it is not a directory of this kind, or if it cannot be written.
-    """
+def is_plain_file(path: Path) -> bool:
+    """Return whether a path is a regular file, and no link to one."""
     try:
-        free = not out.exists() or (out.is_dir() and not _content(out))
-        replaceable = any((one / marker).is_file() for one in (out, *_unfinished(out / _FILLING)))
-        parent = out if _is_fixed(out) else next(parent for parent in resolve(out).parents if parent.exists())
-    except OSError as error:
-        raise InputError(f"{option} {str(out)!r} cannot be used: {error.strerror}. Choose another {option}.") from None
-    if not parent.is_dir() or not os.access(parent, os.W_OK):
-        raise InputError(
-            f"{option} {str(out)!r} cannot be written: {str(parent)!r} is not a writable directory. Choose another "
-            f"{option}."
-        )
-    if free:
-        return
-    if not force:
-        raise InputError(f"The {kind} {str(out)!r} exists. Choose another {option}, or replace it with --force.")
-    if not replaceable:
-        raise InputError(
-            f"--force only replaces a {kind}, which has a {marker}. {str(out)!r} has none. Choose another {option}."
-        )
+        return stat.S_ISREG(path.lstat().st_mode)
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+
+
+def write_trial(directory: Path) -> None:
+    """Write and delete a small file, or raise an OSError. Permissions alone do not show a full disk or a quota."""
+    trial = _temporary(directory / "trial")
+    with trial.open("xb") as file:
+        try:
+            file.write(os.urandom(TRIAL_BYTES))  # a file system may store no zeros
+            file.flush()
+            os.fsync(file.fileno())
+        finally:
+            trial.unlink(missing_ok=True)
 
 
 @contextlib.contextmanager
@@ -136,11 +113,19 @@ def atomic_file(path: Path, durable: bool = True) -> Iterator[BinaryIO]:
 
 
 @contextlib.contextmanager
-def atomic_directory(out: Path) -> Iterator[Path]:
-    """Create a temporary directory that replaces ``out`` when the block ends without an error.
+def atomic_directory(out: Path, marker: str, own: Callable[[Path], Collection[str]]) -> Iterator[Path]:
+    """Create a temporary directory whose files replace those of goco in ``out`` when the block ends without an error.
 
-    If ``out`` is a symbolic link, the link stays and its target is replaced. If a job has claimed ``out``, all writes
+    If ``out`` is a symbolic link, the link stays and its target is written. If a job has claimed ``out``, all writes
     that began before this one are cancelled. The block must then end with a check of the claim.
+
+    Parameters
+    ----------
+    out : Path
+    marker : str
+        The file by which readers know the directory.
+    own : callable (directory) -> collection of str
+        Returns the relative paths of the files to remove. No other file is touched.
 
     Raises
     ------
@@ -149,10 +134,10 @@ def atomic_directory(out: Path) -> Iterator[Path]:
         new directory is kept, and the error names it.
     """
     out = resolve(out)
-    in_place = _is_fixed(out) or any((out / name).exists() for name in COMPANIONS)
+    in_place = out.is_dir()
     place = out / _FILLING if in_place else out
     # Listed before the check of the claim, so that a rank that freezes after it cannot cancel its successor.
-    unfinished = _unfinished(place) if companion(out, ".status").exists() else []
+    unfinished = unfinished_writes(out) if companion(out, ".status").exists() else []
     temporary = _temporary(place)
     earlier = _earlier(temporary)
     earlier.mkdir(parents=True)
@@ -172,30 +157,42 @@ def atomic_directory(out: Path) -> Iterator[Path]:
         for path in unfinished:
             with contextlib.suppress(OSError):  # its writer may have ended since
                 rename(path, earlier / path.name)
-        if in_place or not _replace_whole(temporary, out):
-            _replace_content(temporary, out)
+        if in_place or not _take_free_place(temporary, out):
+            _replace_content(temporary, out, marker, own(out))
     except OSError as error:
         _check_not_cancelled(temporary)
         with contextlib.suppress(OSError):
-            earlier.rmdir()  # so that the next writer keeps this result
+            for folder in (*earlier.iterdir(), earlier):
+                folder.rmdir()  # so that the next writer keeps this result
         raise OSError(error.errno, f"{error.strerror}. The complete result is in {str(temporary)!r}") from None
     _remove(temporary)
     _flush_directory(out)
     _flush_directory(out.parent)
 
 
+def unfinished_writes(out: Path) -> list[Path]:
+    """Return the temporary directories of each `atomic_directory` that has not ended."""
+    out = resolve(out)
+    return [*_unfinished(out), *_unfinished(out / _FILLING)]
+
+
 def needless_writes(out: Path) -> list[Path]:
     """Return the temporary directories of a directory that is complete. Deleting them in order cancels their writes."""
-    out = resolve(out)
-    found = [*_unfinished(out), *_unfinished(out / _FILLING)]
-    return found[::-1] if found and any(out.glob("*.json")) else []
+    found = unfinished_writes(out)
+    return found[::-1] if found and any((out / marker).exists() for marker in _MARKERS) else []
 
 
-def cancel_files(directory: Path) -> None:
-    """Make each `atomic_file` fail that is open in a directory, in any process."""
-    for path in _temporaries(directory, ".+"):
-        with contextlib.suppress(OSError):
-            path.unlink()
+def cancel_files(directory: Path, name: str = ".+", but: Path | None = None) -> None:
+    """Make each `atomic_file` fail that is open in a directory, in any process; ``name`` is a regular expression."""
+    for path in _temporaries(directory, name):
+        if path != but:
+            with contextlib.suppress(OSError):
+                path.unlink()
+
+
+def is_temporary(path: Path, name: str = ".+") -> bool:
+    """Return whether a path is the temporary name of a file, whose final ``name`` is a regular expression."""
+    return bool(re.fullmatch(rf"\.(?:{name})\.[0-9a-f]{{12}}", path.name))
 
 
 def rename(source: Path, target: Path) -> None:
@@ -237,7 +234,7 @@ def _temporary(path: Path) -> Path:
 
 def _temporaries(directory: Path, name: str, suffix: str = "") -> list[Path]:
     """Return the entries that `_temporary` has named, for a regular expression of the final name."""
-    pattern = re.compile(rf"\.{name}\.[0-9a-f]{{12}}{re.escape(suffix)}")
+    pattern = re.compile(rf"\.(?:{name})\.[0-9a-f]{{12}}{re.escape(suffix)}")
     try:
         return [path for path in directory.iterdir() if pattern.fullmatch(path.name)]
     except OSError:
@@ -285,19 +282,37 @@ def _earlier(new: Path) -> Path:
     return new.with_name(new.name + _REPLACED)
 
 
-def _replace_whole(new: Path, out: Path) -> bool:
-    """Rename ``new`` to ``out``; return whether that was possible."""
+def _take_free_place(new: Path, out: Path) -> bool:
+    """Rename ``new`` to ``out``; return whether that was possible. It is not if ``out`` has got any entry since."""
     try:
-        _rename_all([(out, _earlier(new) / out.name), (new, out)] if out.exists() else [(new, out)])
+        rename(new, out)
     except OSError:
         return False
     return True
 
 
-def _replace_content(new: Path, out: Path) -> None:
+def _replace_content(new: Path, out: Path, marker: str, own: Collection[str]) -> None:
+    earlier = _earlier(new)
+    old = sorted(own, key=lambda name: (name != marker, name))
+    added = sorted(_files_in(new), key=lambda name: (name == marker, name))
+    if foreign := [name for name in added if name not in own and os.path.lexists(out / name)]:
+        raise FileExistsError(errno.EEXIST, f"Its file {foreign[0]!r} was not written by goco")
     out.mkdir(exist_ok=True)
-    removals = [(path, _earlier(new) / path.name) for path in _content(out)]
-    _rename_all([*removals, *((path, out / path.name) for path in reversed(_content(new)))])
+    for folder in {(earlier / name).parent for name in old} - {earlier} | {(out / name).parent for name in added}:
+        folder.mkdir(exist_ok=True)  # without its parents, which would revive a cancelled write
+    _rename_all([*((out / name, earlier / name) for name in old), *((new / name, out / name) for name in added)])
+    for folder in {(out / name).parent for name in old} - {out}:
+        with contextlib.suppress(OSError):  # it has new or foreign files
+            folder.rmdir()
+
+
+def _files_in(directory: Path) -> list[str]:
+    """Return the relative paths of all files below a directory, which must exist."""
+    return [
+        name
+        for path in directory.iterdir()
+        for name in ([f"{path.name}/{inner}" for inner in _files_in(path)] if path.is_dir() else [path.name])
+    ]
 
 
 def _rename_all(moves: list[tuple[Path, Path]]) -> None:

@@ -114,7 +114,7 @@ def _uneven_text(layout: Layout, ranks: Sequence[Given], horizon: int, weights: 
     rates = np.array([given.rates[horizon] for given in ranks])
     recent = int(2 * HORIZONS[horizon])
     when = f"in about the last {recent} rounds, " if recent < n_rounds else ""
-    text = f"{when}some shards had {100 * weights.min() / weights.max():.0f} % of the weight of others."
+    text = f"{when}some shards had {100 * weights.min() / weights.max():z.0f} % of the weight of others."
     can_observe = config.method.rates == "stated" and "rates" in config.method.__struct_fields__
     observe = "set method.rates = 'recent'" if can_observe and config.method.weights != "equal" else None
     is_fast = (LEAST_RATIO * rates > layout.completion_rates) & (rates > 0.5)
@@ -141,7 +141,7 @@ def _uneven_text(layout: Layout, ranks: Sequence[Given], horizon: int, weights: 
 
 
 def _rates_text(rates: Array, chosen: NDArray[np.bool_]) -> str:
-    span = " to ".join(dict.fromkeys(f"{100 * rate:.0f}" for rate in (rates[chosen].min(), rates[chosen].max())))
+    span = " to ".join(dict.fromkeys(f"{100 * rate:z.0f}" for rate in (rates[chosen].min(), rates[chosen].max())))
     return f"The gradients of {ranks_text(np.flatnonzero(chosen).tolist())} counted in {span} % of the rounds"
 
 
@@ -167,7 +167,7 @@ def _missed_links(layout: Layout, schedule: Schedule, ranks: Sequence[Given], n_
     slowest = int(np.argmin([given.rates[horizon] for given in ranks]))
     return (
         f"the ranks have missed messages of the schedule, so that some shards had about "
-        f"{100 * weights.min() / weights.max():.0f} % of the weight of others. Rank {slowest} was late most often. "
+        f"{100 * weights.min() / weights.max():z.0f} % of the weight of others. Rank {slowest} was late most often. "
         f"{remedy}, or {WAIT}."
     )
 

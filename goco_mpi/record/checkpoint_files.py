@@ -11,7 +11,7 @@ With exact sums only one of the files has the parameters and the state of the so
 
 Each rank writes its own file without waiting for the others. The last one also writes ``complete.json``. A rank may
 *accept* a checkpoint before that, so that it is complete without some ranks. With exact sums, the rank that has written
-the solver always does. Only complete checkpoints are read.
+the solver always does. `goco_mpi.record.resumable` finds those that a run can use.
 
 Every file is written atomically (`goco_mpi.record.atomic_files`), and names its job: the ranks of a killed job may
 still write while the next one begins.
@@ -22,9 +22,11 @@ from __future__ import annotations
 import contextlib
 import errno
 import itertools
+import math
 import os
+import re
 import reprlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -37,9 +39,9 @@ from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.schema import NODE_KEYS, RunConfig, to_dict
 from goco_mpi.core import attendance
 from goco_mpi.core.methods import method_class
-from goco_mpi.errors import InputError
+from goco_mpi.errors import DISK_FAULTS, InputError
 from goco_mpi.record import data_identity
-from goco_mpi.record.atomic_files import atomic_file, companion
+from goco_mpi.record.atomic_files import atomic_file, companion, is_plain_file, is_temporary, write_trial
 from goco_mpi.record.claim import Claim
 from goco_mpi.record.data_identity import DataIdentity
 
@@ -52,6 +54,10 @@ LOOSE = "is_loose"
 """A key in the state of a rank that may not fit those of the others. A resumed run then starts at their mean."""
 MAY_CHANGE = ("rounds", "stop", "checkpoint", "record")
 """Keys and tables of the experiment file that may change when a run is resumed."""
+OWN_FILES = r"complete\.json|rank[0-9]{5,}\.npz"
+"""The names in a checkpoint. No other file is deleted or copied, and nothing behind a symbolic link is deleted."""
+UNUSED_RANKS = "unused_ranks"
+"""A key that a resumed run adds to the document in memory: the ranks whose files it could not read."""
 _DELETED = (errno.ENOENT, errno.ESTALE, errno.EEXIST)
 _PREFIX = "checkpoint-"
 _COMPLETE = "complete.json"
@@ -61,6 +67,12 @@ _HEADER = "header"
 
 class DamagedError(Exception):
     """A checkpoint cannot be read. An older one may still be readable."""
+
+    @property
+    def is_of_access(self) -> bool:
+        """Whether the file may be intact, as its mount or its permissions have failed."""
+        cause = self.__context__
+        return isinstance(cause, OSError) and cause.errno in (errno.EACCES, errno.EPERM, *DISK_FAULTS)
 
 
 class OtherRanksError(InputError):
@@ -95,11 +107,21 @@ class CompleteCheckpoint:
         """The highest of the `rounds`; -1 if the checkpoint is damaged."""
         return int(max(self.document.get("rounds") or [-1]))
 
+    @property
+    def is_described(self) -> bool:
+        """Whether the document has all that a resumed run needs."""
+        return {"n_ranks", "rounds", "metadata", "config"} <= self.document.keys()
+
     def has(self, rank: int) -> bool:
         """Return whether the file of a rank belongs to the checkpoint."""
         return rank < self.document["n_ranks"] and (
             MAY_LACK_RANKS not in self.document or (self.path / _file(rank)).exists()
         )
+
+    def files(self) -> list[Path]:
+        """Return the files from which a run has resumed."""
+        unused = {_file(rank) for rank in self.document.get(UNUSED_RANKS, ())}
+        return [file for file in self.path.iterdir() if re.fullmatch(OWN_FILES, file.name) and file.name not in unused]
 
 
 def has_one_solver(config: RunConfig) -> bool:
@@ -178,14 +200,11 @@ class CheckpointFiles:
         """
         try:
             self.directory.mkdir(parents=True, exist_ok=True)
-            trial = self.directory / f".rank{rank:05d}"
-            with atomic_file(trial) as file:
-                file.write(b"\0" * 4096)
-            trial.unlink()
+            write_trial(self.directory)
         except OSError as error:
             raise InputError(
                 f"Checkpoints cannot be written to {str(self.directory)!r}: {error.strerror or error}. Choose another "
-                "--out, or leave [checkpoint] out."
+                "--out."
             ) from None
 
     def write(self, number: int, rank: int, round_: int | None, text: str, arrays: Mapping[str, NDArray[Any]]) -> None:
@@ -259,7 +278,7 @@ class CheckpointFiles:
         if self._is_displaced():
             return
         with contextlib.suppress(OSError):
-            paths = _checkpoints(self.directory)
+            paths = checkpoint_paths(self.directory)
             for path in () if self._has_one_solver else paths:
                 self._mark_if_whole(path)
             complete = _newest_first(paths)
@@ -275,14 +294,14 @@ class CheckpointFiles:
                 remove_all(self.directory, after=number)
 
     def _of_this_job(self) -> list[CompleteCheckpoint]:
-        paths = [path for path in _checkpoints(self.directory) if path.name not in self._protected]
+        paths = [path for path in checkpoint_paths(self.directory) if path.name not in self._protected]
         return [found for found in _newest_first(paths) if found.document.get("job") == self._document.get("job")]
 
     def _mark_if_whole(self, path: Path, again: bool = False) -> None:
         try:
             if (not again and (path / _COMPLETE).exists()) or len(ranks_in(path)) < self._n_ranks:
                 return
-            headers = [_header(path / _file(rank)) for rank in range(self._n_ranks)]
+            headers = [read_header(path, rank) for rank in range(self._n_ranks)]
         except (DamagedError, OSError):  # another rank may have deleted it
             return
         if all(header.get("job") == self._document.get("job") for header in headers):
@@ -298,10 +317,10 @@ class CheckpointFiles:
         return self._claim is not None and self._claim.is_lost()
 
 
-def remove_all(directory: Path, after: int = -1) -> None:
-    """Delete all checkpoints of a directory, or those after a number, and the directory if it is empty then."""
-    for path in _checkpoints(directory):
-        if _number(path) > after:
+def remove_all(directory: Path, after: int = -1, up_to: float = math.inf) -> None:
+    """Delete the checkpoints of a directory in a range of numbers, and the directory if it is empty then."""
+    for path in checkpoint_paths(directory):
+        if after < number_of(path) <= up_to:
             remove_checkpoint(path)
     with contextlib.suppress(OSError):
         directory.rmdir()
@@ -309,16 +328,40 @@ def remove_all(directory: Path, after: int = -1) -> None:
 
 def remove_checkpoint(path: Path) -> None:
     """Delete a checkpoint. Its ``complete.json`` goes first, so that it does not count as complete meanwhile."""
-    import shutil  # every rank imports this module, but few delete checkpoints
+    if path.is_symlink():
+        return
+    for file in _own_files(path):
+        with contextlib.suppress(OSError):
+            if is_plain_file(file):
+                file.unlink()
+    with contextlib.suppress(OSError):  # it has foreign files
+        path.rmdir()
 
-    with contextlib.suppress(OSError):
-        (path / _COMPLETE).unlink()
-    shutil.rmtree(path, ignore_errors=True)
+
+def _own_files(path: Path) -> list[Path]:
+    """Return the files of a checkpoint, and the temporary ones of killed ranks; ``complete.json`` before the ranks."""
+    try:
+        return sorted(
+            one for one in path.iterdir() if re.fullmatch(OWN_FILES, one.name) or is_temporary(one, OWN_FILES)
+        )
+    except OSError:
+        return []
+
+
+def has_files(directory: Path) -> bool:
+    """Return whether a directory has any file of a checkpoint."""
+    return any(map(_own_files, checkpoint_paths(directory)))
+
+
+def linked_file(directory: Path) -> Path | None:
+    """Return a symbolic link that would keep a part of the checkpoints resumable after their deletion."""
+    paths = (one for path in checkpoint_paths(directory) for file in _own_files(path) for one in (path, file))
+    return next((path for path in paths if path.is_symlink()), None)
 
 
 def newest_number(directory: Path) -> int:
     """Return the highest number of a checkpoint in a directory, complete or not; 0 if there are none."""
-    return max((_number(path) for path in _checkpoints(directory)), default=0)
+    return max((number_of(path) for path in checkpoint_paths(directory)), default=0)
 
 
 def complete_checkpoints(directory: Path) -> list[CompleteCheckpoint]:
@@ -329,7 +372,7 @@ def complete_checkpoints(directory: Path) -> list[CompleteCheckpoint]:
     InputError
         If one was written with another schema version.
     """
-    found = _newest_first(_checkpoints(directory))
+    found = _newest_first(checkpoint_paths(directory))
     for one in found:
         if (version := one.document.get("schema_version")) not in (None, SCHEMA_VERSION):
             raise InputError(
@@ -341,8 +384,12 @@ def complete_checkpoints(directory: Path) -> list[CompleteCheckpoint]:
 
 
 def _newest_first(paths: Sequence[Path]) -> list[CompleteCheckpoint]:
-    """Order the complete checkpoints by job, and then by round: a woken rank may give an old state a new number."""
-    found = list(filter(None, map(_marked, paths)))
+    return newest_first(filter(None, map(_marked, paths)))
+
+
+def newest_first(checkpoints: Iterable[CompleteCheckpoint]) -> list[CompleteCheckpoint]:
+    """Order checkpoints by job, and then by round: a woken rank may give an old state a new number."""
+    found = sorted(checkpoints, key=lambda one: one.number)
     of_jobs = itertools.groupby(found, key=lambda one: (bool(one.document), one.document.get("job")))
     return [one for _, of_job in of_jobs for one in sorted(of_job, key=lambda one: one.newest_round)][::-1]
 
@@ -362,13 +409,13 @@ def _marked(path: Path) -> CompleteCheckpoint | None:
             document = {"schema_version": version}
         case _:
             document = {}  # it counts as damaged
-    return CompleteCheckpoint(path, _number(path), document)
+    return CompleteCheckpoint(path, number_of(path), document)
 
 
 def ranks_in(path: Path) -> list[int]:
     """Return the ranks that have a file in a checkpoint, or in a copy of one."""
-    names = (file.name.removeprefix("rank").removesuffix(".npz") for file in path.iterdir())
-    return sorted(int(name) for name in names if name.isdecimal())  # NFS may remember that a single name did not exist
+    names = (re.fullmatch(r"rank([0-9]{5,})\.npz", file.name) for file in path.iterdir())
+    return sorted(int(name[1]) for name in names if name)  # NFS may remember that a single name did not exist
 
 
 def check_same_run(found: CompleteCheckpoint, config: RunConfig, n_ranks: int) -> None:
@@ -378,10 +425,7 @@ def check_same_run(found: CompleteCheckpoint, config: RunConfig, n_ranks: int) -
     ------
     InputError
         As `check_same_experiment`.
-    DamagedError
-        If its ``complete.json`` is damaged.
     """
-    _check_document(found)
     name = f"The checkpoint {str(found.path)!r}"
     check_same_experiment(name, found.document, found.document["n_ranks"], config, n_ranks)
 
@@ -434,7 +478,7 @@ def check_same_experiment(
         if before["model.checksum"] != now["model.checksum"]:
             raise InputError(
                 f"{name} belongs to another model than {config.model.kind!r}. Its file, or a file that it imports, has "
-                f"changed. Restore the files, {new_run}"
+                f"changed. A run keeps no copy of them. Undo the change yourself, {new_run}"
             )
     if "first_year" not in recorded["config"]["data"]:  # version 0.2.0 needed these keys to resume such a run
         free |= {"data.numbers", "data.categories", "data.missing", "data.first_year"}
@@ -449,11 +493,6 @@ def check_same_experiment(
                 f"{', '.join(MAY_CHANGE)} may change with --resume. Repeat the --set options of that run, or change "
                 f"{key} back, {new_run}"
             )
-
-
-def _check_document(found: CompleteCheckpoint) -> None:
-    if not {"n_ranks", "rounds", "metadata", "config"} <= found.document.keys():
-        raise DamagedError(f"{str(found.path / _COMPLETE)!r} is damaged")
 
 
 def read_rank(path: Path, rank: int, like: object = None, job: str | None = None) -> dict[str, Any]:
@@ -491,31 +530,6 @@ def read_rank(path: Path, rank: int, like: object = None, job: str | None = None
     return state
 
 
-def mean_params(directory: Path) -> NDArray[np.float64] | None:
-    """Return the mean parameters in the newest complete checkpoint, without ranks far behind; None if there is none.
-
-    Raises
-    ------
-    DamagedError
-        If the checkpoint cannot be read.
-    """
-    checkpoints = complete_checkpoints(directory)
-    if not checkpoints:
-        return None
-    newest = checkpoints[0]
-    _check_document(newest)
-    files = [newest.path / _file(rank) for rank in range(newest.document["n_ranks"]) if newest.has(rank)]
-    try:
-        rounds = {file: round_ for file in files if (round_ := _header(file)["round"]) is not None}
-    except FileNotFoundError as error:
-        raise DamagedError(f"{error.filename!r} cannot be read: {error.strerror}") from None
-    if not rounds:
-        raise DamagedError(f"{str(newest.path)!r} has no file with parameters")
-    ages = [_params(file)[1] for file in rounds]
-    counts = in_mean(list(rounds.values()), ages) if MAY_LACK_RANKS in newest.document else attendance.counted(ages)
-    return np.asarray(sum(_params(file)[0] for file in itertools.compress(rounds, counts)) / counts.sum())
-
-
 def in_mean(rounds: Sequence[int], ages: Sequence[attendance.Attendance]) -> NDArray[np.bool_]:
     """Return which files count in the mean. Of a method that does not average, only those of the newest round do."""
     return attendance.counted(ages) if any(age.reached for age in ages) else np.equal(rounds, max(rounds))
@@ -526,11 +540,11 @@ def solver_round(stored: Mapping[str, Any]) -> int:
     return int(stored["round"] - getattr(stored["state"], "n_repeated", 0)) if "state" in stored else -1
 
 
-def _params(file: Path) -> tuple[NDArray[np.float64], attendance.Attendance]:
+def read_params(path: Path, rank: int) -> tuple[NDArray[np.float64], attendance.Attendance]:
     """Read the parameters and their age from a rank's file. This works also for a method that is not installed."""
     from json import loads  # unlike msgspec, it reads the infinite deadlines that `flatten` writes
 
-    content = _read(file)
+    content = _read(file := path / _file(rank))
     try:
         items = dict(loads(content[_STATE].tobytes())["dict"])
         params = np.asarray(content["array" + items["params"]["array"]], dtype=np.float64)
@@ -539,27 +553,21 @@ def _params(file: Path) -> tuple[NDArray[np.float64], attendance.Attendance]:
         raise DamagedError(f"{str(file)!r} is damaged: {error}") from None
 
 
-def _read(file: Path) -> dict[str, NDArray[Any]]:
-    """Read all arrays of a file. The archive has a checksum for each, which is verified."""
+def _read(file: Path, names: Sequence[str] = ()) -> dict[str, NDArray[Any]]:
+    """Read some arrays of a file, or all. The archive has a checksum for each, which is verified."""
     try:
         with file.open("rb") as stream, np.load(stream, allow_pickle=False) as archive:
-            return {name: archive[name] for name in archive.files}
+            return {name: archive[name] for name in names or archive.files}
     except OSError as error:
         raise DamagedError(f"{str(file)!r} cannot be read: {error.strerror or error}") from None
     except Exception as error:  # numpy raises many types of errors for a damaged archive
         raise DamagedError(f"{str(file)!r} is damaged: {error}") from None
 
 
-def _header(file: Path) -> dict[str, Any]:
-    """Read only the header of a rank's file."""
-    try:
-        with file.open("rb") as stream, np.load(stream, allow_pickle=False) as archive:
-            header: dict[str, Any] = json.decode(archive[_HEADER].tobytes())
-            return header
-    except FileNotFoundError:
-        raise
-    except Exception as error:
-        raise DamagedError(f"{str(file)!r} is damaged: {error}") from None
+def read_header(path: Path, rank: int) -> dict[str, Any]:
+    """Read only the header of a rank's file, or raise a DamagedError."""
+    header: dict[str, Any] = json.decode(_read(path / _file(rank), [_HEADER])[_HEADER].tobytes())
+    return header
 
 
 def _name(number: int) -> str:
@@ -570,10 +578,11 @@ def _file(rank: int) -> str:
     return f"rank{rank:05d}.npz"
 
 
-def _number(path: Path) -> int:
+def number_of(path: Path) -> int:
+    """Return the number of a checkpoint."""
     return int(path.name.removeprefix(_PREFIX))
 
 
-def _checkpoints(directory: Path) -> list[Path]:
+def checkpoint_paths(directory: Path) -> list[Path]:
     """Return the checkpoints of a directory, complete or not, oldest first."""
-    return sorted(path for path in directory.glob(f"{_PREFIX}*") if path.name.removeprefix(_PREFIX).isdigit())
+    return sorted(path for path in directory.glob(f"{_PREFIX}*") if re.fullmatch(f"{_PREFIX}[0-9]{{8,}}", path.name))

@@ -28,6 +28,7 @@ import msgspec
 
 from goco_mpi.errors import DISK_FAULTS, ArgumentError
 from goco_mpi.record import atomic_files, status_files
+from goco_mpi.record.own_files import in_the_way
 
 FILE = "claim"
 PERIOD_S = 1.0
@@ -129,11 +130,13 @@ class Claim:
         Raises
         ------
         ArgumentError
-            If another job is using the directory.
+            If another job is using the directory, or a foreign file has the name of its claim or status.
         """
         owner = _this_process(is_fault_tolerant, token or new_token())
         try:
             file = status_files.directory_of(atomic_files.resolve(self._out)) / FILE
+            if (foreign := status_files.foreign_file(file.parent)) is not None:
+                raise in_the_way(foreign, self._option)
             self._created = [parent for parent in file.parent.parents if not parent.exists()]
             self._replaces_own = replaces_own
             self._take(file, owner)

@@ -17,11 +17,12 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import re
 import secrets
 import time
 import zipfile
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -31,10 +32,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.switches import BY_ALL_ROWS, BY_FIRST_ROWS, TABLE_RULES
-from goco_mpi.errors import ArgumentError, InputError
+from goco_mpi.errors import DISK_FAULTS, ArgumentError, InputError
 from goco_mpi.linear.preparation import Preparation
-from goco_mpi.record.atomic_files import atomic_file, refresh
+from goco_mpi.record.atomic_files import atomic_file, cancel_files, is_plain_file, refresh, resolve, write_trial
 from goco_mpi.record.flatten import restore
+from goco_mpi.record.own_files import in_the_way
 from goco_mpi.record.run_directory import PREPARATION
 
 FILE, CHECKPOINT, MODEL = "fit.json", "checkpoint.npz", "model.npz"
@@ -161,16 +163,37 @@ def earlier_fit(out: Path, record: FitRecord) -> FitRecord | None:
         If ``out`` cannot be used, is damaged, or has anything but this fit.
     """
     try:
-        if _has_progress(out):
-            _check_same(out, earlier := read(out), record)
-            return earlier
-        if is_fit(out):
-            read(out)  # a fit without any progress is replaced, but no other file of that name
-        elif out.is_dir() and {path.name for path in out.glob("[!.]*")} - {"lost+found"}:
+        earlier = read(out) if is_fit(out) else None  # a fit without any progress is replaced, but no other file
+        if earlier is None and out.is_dir() and {path.name for path in out.glob("[!.]*")} - {"lost+found"}:
             raise ArgumentError(f"out = {str(out)!r} has other files than those of a fit. Choose another directory.")
+        _check_own_files(out)
+        if not _has_progress(out):
+            earlier = None
+        if earlier is not None:
+            _check_same(out, earlier, record)
+        if earlier is None or not earlier.ranks:  # a finished fit is also loaded from a full disk
+            write_trial(next(one for one in (resolve(out), *resolve(out).parents) if one.exists()))
     except OSError as error:
         raise _unusable(out, error) from None
-    return None
+    return earlier
+
+
+def _check_own_files(out: Path) -> None:
+    """Raise an InputError if a file has the name of one of a fit, but was not written by a fit."""
+    known = {MODEL: {"table"}, PREPARATION: {one.name for one in fields(Preparation)}}
+    for name in (FILE, CHECKPOINT, MODEL, PREPARATION):
+        if not os.path.lexists(path := out / name):
+            continue
+        if not is_plain_file(path):
+            raise in_the_way(path, "directory")
+        if name in known:
+            try:
+                with zipfile.ZipFile(path) as archive:
+                    is_own = {one.removesuffix(".npy") for one in archive.namelist()} <= known[name]
+            except (zipfile.BadZipFile, ValueError, NotImplementedError):
+                is_own = False
+            if not is_own and not (is_fit(out) and read(out).ranks):  # a fit that has ended has written both
+                raise in_the_way(path, "directory")
 
 
 def begin(
@@ -206,8 +229,11 @@ def begin(
     try:
         arrays = _read_arrays(out / CHECKPOINT)
         state = restore(arrays["state"].tobytes().decode(), arrays)
-    except _DAMAGE:
-        raise ArgumentError(f"{str(out / CHECKPOINT)!r} is damaged. Delete it to fit from the start.") from None
+    except Exception as error:  # numpy raises many types of errors for a damaged archive
+        if isinstance(error, OSError) and error.errno in (errno.EACCES, *DISK_FAULTS):
+            raise ArgumentError(f"{str(out / CHECKPOINT)!r} cannot be read: {error.strerror}.") from None
+        model = f" The fit has ended, and load_model({str(out)!r}) does not need that file." if earlier.ranks else ""
+        raise ArgumentError(f"{str(out / CHECKPOINT)!r} is damaged. Delete it to fit from the start.{model}") from None
     start = 1 + int(max((0,), earlier.stage, tuple(arrays.get("stage", ())))[0])
     return replace(record, token=earlier.token, stage=(start,)), state, int(arrays.get("checksum", earlier.checksum))
 
@@ -256,7 +282,7 @@ def write(
     OSError
         If a file cannot be written.
     InputError
-        If the directory has another fit by now.
+        If the directory has another fit by now, or a foreign file in the place of the model.
     """
 
     def is_newer(name: str) -> bool:
@@ -274,6 +300,7 @@ def write(
     files: dict[str, dict[str, Any]] = {CHECKPOINT: {"state": np.frombuffer(state[0].encode(), np.uint8), **state[1]}}
     files[CHECKPOINT] |= {"stage": record.stage, "checksum": record.checksum}  # the record may not follow
     if model is not None:
+        _check_own_files(out)
         files[MODEL] = {"table": model[0]}
         files[PREPARATION] = model[1].stored()
     for name, arrays in files.items():
@@ -290,8 +317,7 @@ def _replace(path: Path, fill: Callable[[BinaryIO], None], is_newer: Callable[[]
                     fill(file)
                     file.flush()
                     os.fsync(file.fileno())  # now, so that two ranks rarely delete each other's files
-                    for other in set(path.parent.glob(f".{path.name}.*")) - {Path(file.name)}:
-                        other.unlink(missing_ok=True)
+                    cancel_files(path.parent, re.escape(path.name), but=Path(file.name))
                     if not is_newer():
                         raise FileExistsError
             return

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
 from goco_mpi.errors import InputError, RunError
-from goco_mpi.record import atomic_files
+from goco_mpi.record import atomic_files, command
+from goco_mpi.record.own_files import DirectoryKind
 from goco_mpi.record.software import software
 
 FILE = "loop.json"
@@ -78,6 +80,15 @@ def low_count_text(rank: int, n_gradients: int, n_steps: int) -> str:
     return f"rank {rank} was late, and counted in only {n_gradients} of {n_steps} steps" if is_low else ""
 
 
+def _listed(record: Path, out: Path) -> list[str] | None:
+    """Return no further files if a record has the beginning that `write` gives it, even if the rest is damaged."""
+    with record.open("rb") as file:
+        return [] if re.match(rb'{\s*"schema_version": \d+,\s*"steps": \d+,\s*"wall_s"', file.read(200)) else None
+
+
+LOOP = DirectoryKind("directory of a loop", "out", FILE, re.escape(FILE), _listed)
+
+
 def check_output(out: Path, force: bool) -> None:
     """Check before a run that its record can be written and that nothing else is overwritten.
 
@@ -86,7 +97,7 @@ def check_output(out: Path, force: bool) -> None:
     InputError
         If ``out`` exists and ``force`` is False, if it is no record of a loop, or if it cannot be written.
     """
-    atomic_files.check_output(out, force, option="out", kind="directory", marker=FILE)
+    LOOP.check_before_work(out, force)
 
 
 def write(
@@ -96,16 +107,13 @@ def write(
     ranks: list[RankSummary],
     environment: dict[str, Any],
     check: Callable[[], None],
-    is_repeated: bool = False,
 ) -> None:
     """Write the record. An earlier one is replaced when the new one is complete, unless ``check`` raises an error.
-
-    A call that ``is_repeated`` may find the record of this loop, and keeps all other files.
 
     Raises
     ------
     InputError
-        If ``out`` has become a file.
+        If ``out`` has become a file, or has got a foreign ``loop.json``.
     RunError
         If it cannot be written.
     """
@@ -118,14 +126,10 @@ def write(
     }
     text = json.dumps(document, indent=2) + "\n"
     try:
-        if out.is_dir() and (is_repeated or not is_loop(out)):  # the program may have put its own files there
-            with atomic_files.atomic_file(out / FILE) as file:
-                file.write(text.encode())
-                check()
-            return
-        with atomic_files.atomic_directory(out) as directory:
-            (directory / FILE).write_text(text)
-            check_output(out, force=True)
+        LOOP.check(out, force=True, is_begun=True)
+        atomic_files.resolve(out).mkdir(parents=True, exist_ok=True)
+        with atomic_files.atomic_file(out / FILE) as file:
+            file.write(text.encode())
             check()
     except OSError as error:
         raise RunError(f"The record {str(out)!r} cannot be written: {error.strerror or error}.") from None
@@ -150,6 +154,7 @@ def read(path: Path) -> LoopRecord:
             raise ValueError(f"schema version {document['schema_version']}, not {SCHEMA_VERSION}")
         ranks = [RankSummary(**rank) for rank in document["ranks"]]
         steps, wall_s = int(document["steps"]), float(document["wall_s"])
-        return LoopRecord(path.resolve().name, steps, wall_s, ranks, document.get("environment", {}))
+        environment = command.without_arguments_of_programs(dict(document.get("environment", {})))
+        return LoopRecord(path.resolve().name, steps, wall_s, ranks, environment)
     except (OSError, ValueError, TypeError, KeyError) as error:
         raise InputError(f"{str(path / FILE)!r} is damaged: {error}.") from None

@@ -31,16 +31,19 @@ def find_problem(config: RunConfig, result: dict[str, Any], out: Path) -> str | 
     failed = ranks_text([failure["rank"] for failure in failures]).capitalize() if failures else ""
     absent = absent_ranks(result)
     failed += f" did not answer ({', '.join(sorted(set(absent.values())))})" if absent else " failed"
+    resume = "Resume from the last checkpoint with --resume"
+    if max(result.get("rounds") or [0]) >= config.rounds:
+        resume += f" --set rounds={2 * config.rounds}, as the others have used up all rounds"
     if result["stopped_by"] == LOST_SHARD:
         return (
-            f"{failed}, and with them the last copies of {result['lost']} were lost. Resume from the last "
-            "checkpoint with --resume, or run again with a higher placement.replication, or without these data: "
+            f"{failed}, and with them the last copies of {result['lost']} were lost. {resume}, "
+            "or run again with a higher placement.replication, or without these data: "
             f"stop.on_lost_shard = 'continue'. {record}"
         )
     if result["stopped_by"] == DISCONNECTED:
         return (
             f"{failed}, and the remaining ranks are no connected graph: they would end in different parameters. "
-            "Resume from the last checkpoint with --resume, or run again with a topology.kind of more edges, such as "
+            f"{resume}, or run again with a topology.kind of more edges, such as "
             f"'exponential'. {record}"
         )
     if result["stopped_by"] in ASKED_TO_STOP or is_proven(config, result["stopped_by"], result.get("converged")):

@@ -2,7 +2,7 @@
 
 A run directory is written atomically and contains these files:
 
-- ``run.json``: schema version, config, environment, result and data (`goco_mpi.record.data_identity`)
+- ``run.json``: schema version, config, environment, result, data (`goco_mpi.record.data_identity`), and the other files
 - ``history.csv``: loss and cost of every recorded round; columns ``HISTORY``
 - ``ranks.csv``: counters of every rank
 - ``params.npy``: final parameters of every rank, shape (n_ranks, n_params); from edition 2 on one row if all are equal
@@ -34,18 +34,20 @@ from goco_mpi.config.schema import RunConfig, replace, to_dict
 from goco_mpi.core import metrics
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.linear.objectives import score_name
-from goco_mpi.record import atomic_files, data_identity
+from goco_mpi.record import command, data_identity
+from goco_mpi.record.checkpoint_files import directory_of, has_files
 from goco_mpi.record.endings import unfinished_text
 from goco_mpi.record.outcome import STACKED_BYTES, Outcome, TableRows, stores_one_row
+from goco_mpi.record.run_listing import FIRST_PARAMS as FIRST_PARAMS
+from goco_mpi.record.run_listing import MODEL_STATE as MODEL_STATE
+from goco_mpi.record.run_listing import PREPARATION as PREPARATION
+from goco_mpi.record.run_listing import RUN
+from goco_mpi.record.run_listing import START as START
 from goco_mpi.record.software import software
 
 SCHEMA_VERSION = 4
 """Version of ``run.json``. Raise it when a key is removed or changes its meaning; a new key needs no new version."""
 
-FIRST_PARAMS = "first_params.npy"
-PREPARATION = "preparation.npz"
-MODEL_STATE = "state.npz"
-START = "start"
 EQUAL_ROWS = ("lbfgs", "goco_exact")
 """The methods for which all rows of ``params.npy`` are equal."""
 
@@ -191,7 +193,15 @@ def check_output(out: Path, force: bool) -> None:
     InputError
         If ``out`` exists and ``force`` is False, if it is not a run directory, or if it cannot be written.
     """
-    atomic_files.check_output(out, force, option="--out", kind="run directory", marker="run.json")
+    RUN.check_before_work(out, force, is_begun=has_files(directory_of(out)))
+
+
+def is_run(path: Path) -> bool:
+    """Return whether a directory has a ``run.json`` that goco has written."""
+    try:
+        return RUN.marker in RUN.own(path)
+    except OSError:
+        return False
 
 
 def write_run(
@@ -202,8 +212,9 @@ def write_run(
     force: bool,
     check: Callable[[], None] = lambda: None,
     find_problem: Callable[[dict[str, Any]], str | None] | None = None,
+    is_checked: bool = False,
 ) -> dict[str, Any]:
-    """Write a run directory. An earlier one is replaced when the new one is complete.
+    """Write a run directory. The files of an earlier run are replaced when the new ones are complete; all others stay.
 
     Parameters
     ----------
@@ -218,6 +229,8 @@ def write_run(
         Called right before that. If it raises an error, nothing is replaced.
     find_problem : callable (result) -> str or None, optional
         Gives the entry ``problem`` of a final result, by which job scripts judge it.
+    is_checked : bool
+        Whether `check_output` has passed before the run. Foreign files may have appeared since.
 
     Returns
     -------
@@ -231,7 +244,10 @@ def write_run(
     RunError
         If it cannot be written. An earlier run directory then stays unchanged.
     """
-    check_output(out, force)
+    if is_checked:
+        RUN.check(out, force, is_begun=True)
+    else:
+        check_output(out, force)
     loss_start, reference = outcome.first_loss, outcome.reference_loss
     history = [
         {**row, "suboptimality": _suboptimality(row["loss"], reference, outcome.loss_optimum)}
@@ -290,8 +306,7 @@ def write_run(
         **data_identity.entry(outcome.data),
     }
     try:
-        with atomic_files.atomic_directory(out) as directory:
-            (directory / "run.json").write_text(json.dumps(document, indent=2) + "\n")
+        with RUN.writing(out) as directory:
             _write_csv(directory / "history.csv", _columns(history[0]), history)
             ranks = _with_failed_ranks(outcome)
             _write_csv(directory / "ranks.csv", tuple(ranks[0]), ranks)
@@ -307,7 +322,11 @@ def write_run(
             if outcome.first_params is not None:
                 np.save(directory / FIRST_PARAMS, outcome.first_params)
             if resumed is not None:
-                shutil.copytree(resumed.path, directory / START)
+                (directory / START).mkdir()
+                for file in resumed.files():
+                    shutil.copyfile(file, directory / START / file.name)
+            files = sorted(str(path.relative_to(directory)) for path in directory.rglob("*") if path.is_file())
+            (directory / "run.json").write_text(json.dumps(document | {"files": files}, indent=2) + "\n")
             check()
     except OSError as error:
         raise RunError(
@@ -391,6 +410,7 @@ def read_run(path: Path) -> RunRecord:
         raise InputError(f"{str(path)!r} is not a run directory: {error.filename}: {error.strerror}.") from None
     except (ValueError, TypeError) as error:
         raise InputError(f"{str(path)!r} is damaged: {error}.") from None
+    run["environment"] = command.without_arguments_of_programs(run["environment"])
     return RunRecord(path, run, history, ranks)
 
 

@@ -13,6 +13,7 @@ from goco_mpi import __version__
 from goco_mpi.compute import kernels
 from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION
 from goco_mpi.core.stragglers import RATES_VERSION
+from goco_mpi.record import command
 
 LIBRARIES = ("mpi4py", "msgspec", "networkx", "numpy", "scikit-learn", "scipy", "threadpoolctl")
 
@@ -31,7 +32,7 @@ def software() -> dict[str, Any]:
         "solver": SOLVER_VERSION,
         "solver_state": STATE_VERSION,
         "stated_rates": RATES_VERSION,
-        "command": sys.argv,
+        "command": command.words,
     }
 
 

@@ -17,13 +17,14 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from msgspec import json
 
-from goco_mpi.record.atomic_files import atomic_file, companion
+from goco_mpi.record.atomic_files import atomic_file, cancel_files, companion, is_plain_file
 
 PERIOD_S = 1.0
 """Seconds between two writes of a rank, in a small job."""
@@ -31,6 +32,9 @@ WRITES_PER_S = 100.0
 """Limit for all ranks together, as other users share the file system."""
 SCHEMA_VERSION = 2
 _JOB = "job"
+_NAMES = rf"{_JOB}|rank[0-9]+"
+_BEGINNINGS = (b'{"schema_version":', b'{"host":', b'{"token":')
+"""Of the files of a job, a rank and a claim."""
 
 
 @dataclass(frozen=True)
@@ -104,11 +108,31 @@ def begin(directory: Path, job: dict[str, Any]) -> None:
 def end(directory: Path) -> None:
     """Delete the status of a job, and its directory if that is empty then."""
     with contextlib.suppress(OSError):
-        (directory / _JOB).unlink(missing_ok=True)  # first, so that readers ignore the rest
-        for pattern in ("rank[0-9]*", ".rank[0-9]*", f".{_JOB}.*"):  # with a dot: temporary files of killed ranks
-            for file in directory.glob(pattern):
+        files = [path for path in directory.iterdir() if re.fullmatch(_NAMES, path.name)]
+        for file in sorted(files):  # the job first, so that readers ignore the rest
+            if not _is_foreign(file):
                 file.unlink(missing_ok=True)
+        cancel_files(directory, _NAMES)  # of killed ranks
         directory.rmdir()
+
+
+def foreign_file(directory: Path) -> Path | None:
+    """Return an entry that has the name of a status or a claim, but that no job has written."""
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+        files = (path for path in directory.iterdir() if re.fullmatch(f"{_NAMES}|claim", path.name))
+        return next(filter(_is_foreign, files), None)
+    return None
+
+
+def _is_foreign(path: Path) -> bool:
+    """Return whether a path is something else than a file of a job, which a crash may have cut short or erased."""
+    with contextlib.suppress(OSError):  # its job may have ended since
+        if not is_plain_file(path):
+            return os.path.lexists(path)
+        with path.open("rb") as file:
+            head = file.read(32).rstrip(b"\0\xff")
+        return not any(head.startswith(one) or one.startswith(head) for one in _BEGINNINGS)
+    return False
 
 
 def write(directory: Path, rank: int, values: dict[str, Any]) -> None:

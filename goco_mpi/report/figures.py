@@ -14,6 +14,7 @@ import numpy as np
 from goco_mpi.errors import InputError
 from goco_mpi.report.comparison import Variant
 from goco_mpi.report.curves import COSTS, LABELS, MIN_ERROR, History, curves, has_cost, measure
+from goco_mpi.report.report_files import CREATOR, FIGURE
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -138,14 +139,12 @@ def save(figure: Figure, path: Path) -> None:
     Raises
     ------
     InputError
-        If the file cannot be written.
+        If the file cannot be written, or is no figure of goco.
     """
     figure.set_layout_engine("constrained")
-    try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        figure.savefig(path, dpi=110, metadata={"Date": None} if path.suffix == ".svg" else None)
-    except OSError as error:
-        raise InputError(f"--figure {str(path)!r} cannot be written: {error.strerror}.") from None
+    marks = {".svg": {"Creator": CREATOR, "Date": None}, ".png": {"Software": CREATOR}, ".pdf": {"Creator": CREATOR}}
+    figure.savefig(content := io.BytesIO(), format=path.suffix[1:], dpi=110, metadata=marks[path.suffix])
+    FIGURE.write(path, content.getvalue())
 
 
 def save_progress(variants: Sequence[Variant], path: Path, title: str = "", floor: float = MIN_ERROR) -> None:

@@ -15,7 +15,6 @@ from goco_mpi import __version__
 from goco_mpi.config.default_method import ONLY_GOSSIP
 from goco_mpi.errors import InputError
 from goco_mpi.record import fit_directory
-from goco_mpi.record.atomic_files import atomic_file
 from goco_mpi.record.host_shares import hosts_table
 from goco_mpi.record.slow_ranks import slow_text
 from goco_mpi.report import effects, fit_table, model_summary, penalty_path, sections
@@ -129,22 +128,6 @@ def _template(name: str) -> Template:
     )
     templates.filters["code"] = _code
     return templates.get_template(name)
-
-
-def write(text: str, path: Path) -> None:
-    """Write the page to a file.
-
-    Raises
-    ------
-    InputError
-        If it cannot be written.
-    """
-    try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        with atomic_file(path) as file:
-            file.write(text.encode())
-    except OSError as error:
-        raise InputError(f"--html {str(path)!r} cannot be written: {error.strerror}.") from None
 
 
 def _code(text: str) -> Markup:
@@ -261,6 +244,7 @@ def _keys(runs: Sequence[RunReport]) -> list[dict[str, Any]]:
 def _environment(runs: Sequence[RunReport]) -> list[dict[str, Any]]:
     """Return the environments of the runs as rows of a table."""
     names = list(dict.fromkeys(name for run in runs for name in run.environment))
+    names = [name for name in names if name != "command" or any(run.environment.get(name) for run in runs)]
     return [
         {"name": LABELS.get(name, name.replace("_", " ")), "values": [_entry(name, run.environment) for run in runs]}
         for name in names

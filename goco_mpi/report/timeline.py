@@ -18,9 +18,9 @@ from numpy.typing import NDArray
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.readable_config import readable_config
 from goco_mpi.core.topology import Topology
-from goco_mpi.errors import InputError
 from goco_mpi.record.events import NONE, Events
 from goco_mpi.record.run_directory import RunRecord, read_tables
+from goco_mpi.report.report_files import TIMELINE
 
 OFFERED, WAITED, MIXED = range(3)
 """Columns of a rank's timeline: when its message was ready, its wait ended and it had mixed. They are followed by one
@@ -69,12 +69,7 @@ def write(run: RunRecord, path: Path) -> None:
     InputError
         As `trace`, or if the file cannot be written.
     """
-    text = json.dumps(trace(run), separators=(",", ":"))
-    try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text)
-    except OSError as error:
-        raise InputError(f"--timeline {str(path)!r} cannot be written: {error.strerror}.") from None
+    TIMELINE.write(path, json.dumps(trace(run), separators=(",", ":")).encode())
 
 
 def _slices(

@@ -15,7 +15,7 @@ import numpy as np
 import pytest
 from checkpoint_writer import Victims, files, newest, write_set
 
-from goco_mpi.record import checkpoint_files
+from goco_mpi.record import checkpoint_files, resumable
 
 pytestmark = pytest.mark.cluster
 
@@ -144,7 +144,7 @@ def test_killed_runs_resume_and_can_be_replayed(start: Callable[..., Job], tmp_p
         assert newest_set.number > before
         before = newest_set.number
         for rank in filter(newest_set.has, range(N_RANKS)):
-            assert np.isfinite(checkpoint_files.mean_params(directory)).all()
+            assert np.isfinite(resumable.mean_params(directory)).all()
             assert (newest_set.path / f"rank{rank:05d}.npz").exists()
     code, said = start("--resume", "--set", "stop.time_limit_s=1.0").end()
     assert (code, "the run continues from round" in said) == (0, True), said

@@ -320,11 +320,42 @@ def test_a_damaged_file_makes_all_ranks_use_an_older_checkpoint(
         shutil.rmtree(checkpoint_files.directory_of(out) / "checkpoint-00000001", ignore_errors=True)
         session.barrier()
         if session.rank == 0:
-            for path in checkpoint_files.directory_of(out).glob("checkpoint-*/rank00000.npz"):
+            for path in checkpoint_files.directory_of(out).glob("checkpoint-*/rank*.npz"):
                 path.write_bytes(b"")
         session.barrier()
-        with pytest.raises(InputError, match="can be read on all ranks"):
+        with pytest.raises(InputError, match="All files with parameters"):
             run_with_checkpoints(session, out, config, resume=True)
+
+
+@pytest.mark.ranks(3)
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("name", METHODS)
+def test_the_only_checkpoint_continues_without_a_damaged_file(session: Session, name: str) -> None:
+    config = parse_config(scripted(3, **METHODS[name]) | {"rounds": 20, "checkpoint": {"every": 20}})
+    random = np.random.default_rng(list(METHODS).index(name))
+    with common_directory(session) as directory:
+        first = run_with_checkpoints(session, directory / "intact", config)
+        for rank in range(3):
+            out, how = directory / str(rank), random.integers(3)
+            if session.root:
+                found = checkpoint_files.complete_checkpoints(directory / "intact.checkpoints")[0]
+                copy = shutil.copytree(found.path, checkpoint_files.directory_of(out) / found.path.name)
+                file = copy / f"rank{rank:05d}.npz"
+                content = file.read_bytes()
+                file.unlink()
+                if how:
+                    file.write_bytes(content[:1000] if how == 1 else content[::-1])
+                if (rank + how) % 2:
+                    (copy / "complete.json").unlink()
+            session.barrier()
+            resumed = run_with_checkpoints(session, out, replace(config, rounds=24), resume=True)
+            if resumed is not None and first is not None:
+                assert resumed.resumed_from is not None and resumed.history[0]["round"] >= 19
+                gained = first.first_loss - first.history[-1]["loss"]
+                for row in (resumed.history[0], resumed.history[-1]):
+                    assert row["loss"] < first.history[-1]["loss"] + 0.1 * gained
+                assert file.name not in [one.name for one in resumed.resumed_from.files()]
 
 
 class SlowDisk(Observer):
@@ -408,11 +439,10 @@ def test_warm_start_from_a_run_with_another_layout(session: Session) -> None:
         with pytest.raises(InputError, match="has neither"):
             run_with_checkpoints(session, directory / "none", smaller, warm_start=directory)
         if session.rank == 0:
-            (checkpoint_files.complete_checkpoints(directory / "run.checkpoints")[0].path / "complete.json").write_text(
-                "{}"
-            )
+            for file in directory.glob("run.checkpoints/*/rank*.npz"):
+                file.write_text("{}")
         session.barrier()
-        with pytest.raises(InputError, match=r"--warm-start needs .*complete\.json' is damaged\. Give another"):
+        with pytest.raises(InputError, match="nor a checkpoint with intact parameters"):
             run_with_checkpoints(session, directory / "damaged", smaller, warm_start=directory / "run.checkpoints")
 
 

@@ -18,7 +18,7 @@ from goco_mpi.linear.remaining_error import LossChecks
 from goco_mpi.mpi.run.gossip import tolerance_check
 from goco_mpi.mpi.run.gossip.tolerance_check import ToleranceCheck
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.record import checkpoint_files
+from goco_mpi.record import checkpoint_files, resumable
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
 
@@ -86,7 +86,7 @@ def test_a_warm_start_from_a_checkpoint_leaves_it_out(tmp_path):
     method = {"kind": "goco", "gradient_deadline_s": np.inf, "message_deadline_s": 0.2, "tolerance": 1e-9}
     tables = {"data": {"source": "diabetes", "standardize": True}, "model": {"kind": "least_squares"}, "rounds": 41}
     result = train({**tables, "method": method, "checkpoint": {"every": 1000}}, out=folder / "run", callback=wait)
-    params = checkpoint_files.mean_params(checkpoint_files.directory_of(folder / "run"))
+    params = resumable.mean_params(checkpoint_files.directory_of(folder / "run"))
     assert 1 in result.left_out
     np.testing.assert_allclose(params, result.x)
 

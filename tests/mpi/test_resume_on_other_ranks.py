@@ -4,7 +4,6 @@ import json
 import os
 import shlex
 import shutil
-import sys
 
 import numpy as np
 import pytest
@@ -13,6 +12,7 @@ from resumed_runs import resumed_in
 
 from goco_mpi import train
 from goco_mpi.errors import InputError
+from goco_mpi.record import command
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
 
@@ -99,7 +99,7 @@ def test_gossip_names_a_warm_start_at_its_newest_mean(tmp_path, monkeypatch):
     if WORLD.rank == 0:  # as if the second job had been killed
         shutil.rmtree(out)
         (out.parent / "older").rename(out)
-    monkeypatch.setattr(sys, "argv", ["/bin/goco", "run", "a.toml", "--out", str(out), "--set", "seed=0", "--resume"])
+    monkeypatch.setattr(command, "words", ["goco", "run", "a.toml", "--out", str(out), "--set", "seed=0", "--resume"])
     *words, source = shlex.split(on_ranks(2, tables, out=out, resume=True).rpartition(": ")[2])
     assert words == ["goco", "run", "a.toml", "--set", "seed=0", "--resume", "--out", f"{out}-on-2", "--warm-start"]
     warm = on_ranks(2, {**tables, "rounds": 1, "checkpoint": {}}, warm_start=source)

@@ -13,7 +13,7 @@ from goco_mpi.pieces.slices import Slices
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.standby.computations import Computations
-from goco_mpi.record import checkpoint_files
+from goco_mpi.record import checkpoint_files, resumable
 from goco_mpi.record.run_directory import read_result_params, read_run
 from goco_mpi.simulate.replay_run import replay
 
@@ -122,7 +122,7 @@ def test_a_checkpoint_has_the_model_once(session, out, period):
     sizes = sorted(file.stat().st_size for file in newest.path.glob("rank*"))
     assert (len(sizes), newest.rounds) == (session.size, [12] * session.size)
     assert sizes[-2] < 8 * N_FEATURES / 10 < sizes[-1] < 1.1 * 8 * N_FEATURES
-    np.testing.assert_array_equal(checkpoint_files.mean_params(checkpoint_files.directory_of(out)), result.x)
+    np.testing.assert_array_equal(resumable.mean_params(checkpoint_files.directory_of(out)), result.x)
 
 
 def test_a_killed_run_resumes_from_a_checkpoint_by_time(session, out):

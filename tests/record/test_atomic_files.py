@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from goco_mpi.record.atomic_files import atomic_directory, atomic_file, check_output, companion
+from goco_mpi.record.atomic_files import atomic_directory, atomic_file, companion
+from goco_mpi.record.run_directory import check_output
 
 
 def names(directory: Path) -> list[str]:
@@ -70,9 +71,9 @@ def test_volume_keeps_its_checkpoints_when_it_is_replaced(tmp_path, monkeypatch)
     with monkeypatch.context() as patch:
         patch.setattr(Path, "is_mount", lambda path: path == out)
         companion(out, ".checkpoints").mkdir()
-    check_output(out, False, "--out", "run directory", "run.json")
+    check_output(out, False)
     for name in ("first", "second"):
-        with atomic_directory(out) as directory:
+        with atomic_directory(out, name, lambda _: {"first"}.intersection(names(out))) as directory:
             (directory / name).touch()
         assert (names(tmp_path), names(out)) == (["volume"], sorted([".checkpoints", "lost+found", name]))
 

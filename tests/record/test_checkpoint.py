@@ -20,7 +20,7 @@ from experiment_tables import changed
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import to_dict
 from goco_mpi.errors import InputError
-from goco_mpi.record import checkpoint_files
+from goco_mpi.record import checkpoint_files, resumable
 from goco_mpi.record.checkpoint_files import DamagedError
 from goco_mpi.record.flatten import flatten
 
@@ -85,7 +85,7 @@ def test_old_state_of_a_woken_rank_displaces_nothing(tmp_path: Path, kind: str, 
             writer.accept(one, round_, n_parts=1)
     assert [found.newest_round for found in checkpoint_files.complete_checkpoints(tmp_path)][:2] == [60, 50]
     assert names(tmp_path)[0] == "checkpoint-00000005"
-    np.testing.assert_array_equal(checkpoint_files.mean_params(tmp_path), 60.0)
+    np.testing.assert_array_equal(resumable.mean_params(tmp_path), 60.0)
 
 
 def test_stale_handle_of_another_checkpoint_is_no_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -170,15 +170,33 @@ def test_damaged_file_is_detected(tmp_path: Path, how: str) -> None:
 NO_CONFIG = '{"n_ranks": 3, "rounds": [1, 1, 1], "metadata": {}, "config": null}'
 
 
-@pytest.mark.parametrize("text", ['{"schema_version"', "[]", "null", '{"schema_version": 2}', NO_CONFIG])
-def test_damaged_metadata_is_not_another_experiment(tmp_path: Path, text: str) -> None:
-    write_set(files(tmp_path, N_RANKS), 1, N_RANKS, N_PARAMS)
-    (tmp_path / "checkpoint-00000001" / "complete.json").write_text(text)
-    (found,) = checkpoint_files.complete_checkpoints(tmp_path)
-    with pytest.raises(DamagedError, match=r"complete\.json' is damaged"):
-        checkpoint_files.check_same_run(found, CONFIG, N_RANKS)
-    with pytest.raises(DamagedError, match=r"complete\.json' is damaged"):
-        checkpoint_files.mean_params(tmp_path)
+@pytest.mark.parametrize("text", ['{"schema_version"', "[]", "null", '{"schema_version": 2}', NO_CONFIG, None])
+def test_damaged_metadata_is_rebuilt_from_the_ranks(tmp_path: Path, text: str | None) -> None:
+    for number in (1, 2):
+        write_set(files(tmp_path, N_RANKS), number, N_RANKS, N_PARAMS)
+    intact, file = checkpoint_files.complete_checkpoints(tmp_path), tmp_path / "checkpoint-00000002" / "complete.json"
+    file.unlink()
+    if text is not None:
+        file.write_text(text)
+    assert resumable.resumable_checkpoints(tmp_path) == intact
+
+
+def test_checkpoint_of_a_killed_writer_is_the_last_resort(tmp_path: Path) -> None:
+    write_set(writer := files(tmp_path, N_RANKS), 1, N_RANKS, N_PARAMS)
+    writer.write(2, 1, 50, *flatten({"params": np.ones(N_PARAMS)}))
+    assert [found.number for found in resumable.resumable_checkpoints(tmp_path)] == [1, 2]
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("how", ["cut", "flipped", "empty", "gone"])
+def test_mean_params_leave_out_damaged_files(tmp_path: Path, how: str) -> None:
+    writer = files(tmp_path, N_RANKS)
+    for number in (1, 2):
+        for rank in range(N_RANKS):
+            writer.write(number, rank, number, *flatten({"params": np.full(N_PARAMS, 10.0 * number + rank)}))
+    for rank, mean in enumerate((21.5, 22.0, 11.0)):
+        damage(tmp_path / "checkpoint-00000002" / f"rank{rank:05d}.npz", how)
+        np.testing.assert_array_equal(resumable.mean_params(tmp_path), mean)
 
 
 @pytest.mark.parametrize(
@@ -261,11 +279,11 @@ def test_full_disk_keeps_last_complete_checkpoint(tmp_path: Path) -> None:
 
 
 def test_mean_params_come_from_newest_checkpoint(tmp_path: Path) -> None:
-    assert checkpoint_files.mean_params(tmp_path) is None
+    assert resumable.mean_params(tmp_path) is None
     writer = files(tmp_path, 2)
     for number in (1, 2):
         for rank in range(2):
             writer.write(number, rank, 0, *flatten({"state": (0,), "params": np.array([float(rank), number])}))
-    found = checkpoint_files.mean_params(tmp_path)
+    found = resumable.mean_params(tmp_path)
     assert found is not None
     assert found.tolist() == [0.5, 2.0]

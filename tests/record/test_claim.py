@@ -232,7 +232,7 @@ def test_a_job_displaced_while_it_saves_replaces_nothing(kind, tmp_path, monkeyp
     out, temporary = tmp_path / "out", atomic_files._temporary
 
     def displace(path):
-        if path.name in ("out", "model.npz"):
+        if path.name in ("out", "model.npz", "loop.json"):
             monkeypatch.setattr(atomic_files, "_temporary", temporary)
             take_over(out, monkeypatch)
         return temporary(path)
@@ -249,10 +249,18 @@ def test_a_job_displaced_while_it_saves_replaces_nothing(kind, tmp_path, monkeyp
 def test_files_that_appear_during_a_job_are_kept(kind, tmp_path, monkeypatch):
     out = tmp_path / "out"
     monkeypatch.setattr(status_files, "begin", lambda *_: (out.mkdir(exist_ok=True), (out / "notes").touch()))
+    JOBS[kind](out)
+    assert (out / "notes").exists() and list(tmp_path.glob(f"out*/{kind}.json")) == [out / f"{kind}.json"]
+
+
+@pytest.mark.parametrize(("kind", "name"), [("run", "params.npy"), ("fit", "model.npz"), ("loop", "loop.json")])
+@pytest.mark.variants("all")
+def test_a_file_that_takes_a_needed_name_diverts_the_result(kind, name, tmp_path, monkeypatch):
+    out = tmp_path / "out"
+    monkeypatch.setattr(status_files, "begin", lambda *_: (out.mkdir(exist_ok=True), (out / name).write_text("mine")))
     with pytest.raises(RunError, match="has changed") if kind == "run" else contextlib.nullcontext():
         JOBS[kind](out)
-    assert (out / "notes").exists() and len(list(tmp_path.glob(f"out*/{kind}.json"))) == 1
-    assert (out / f"{kind}.json").exists() == (kind != "run")
+    assert (out / name).read_text() == "mine" and len(list(tmp_path.glob(f"out.saved-*/{name}"))) == 1
 
 
 @pytest.mark.parametrize("kind", JOBS)

@@ -12,11 +12,14 @@ import pytest
 
 from goco_mpi.errors import InputError
 from goco_mpi.record import atomic_files, claim
-from goco_mpi.record.atomic_files import atomic_directory, atomic_file, check_output
+from goco_mpi.record.atomic_files import atomic_file
 from goco_mpi.record.claim import Claim
+from goco_mpi.record.own_files import DirectoryKind
 
 FILES = ("run.json", "params.npy")
-READ_ONLY = ("<", "_flush", "_is", "_temporar", "_unfinished", "_earlier", "_content", "companion", "refresh", "opens")
+KIND = DirectoryKind("run directory", "--out", FILES[0], "|".join(FILES), lambda *_: FILES)
+READ_ONLY = ("<", "_flush", "_is", "is_", "_temporar", "_unfinished", "unfinished", "_earlier", "_files_in")
+READ_ONLY += ("companion", "refresh", "opens", "resolve")
 """Beginnings of the functions that change nothing. A freeze in them is like one before or after them."""
 
 
@@ -38,9 +41,9 @@ def job(out, size=2):
 
 
 def write(out, text, check=lambda: None):
-    check_output(out, True, "--out", "run directory", FILES[0])
-    with atomic_directory(out) as directory:
-        for name in FILES:
+    KIND.check(out, True)
+    with KIND.writing(out) as directory:
+        for name in reversed(FILES):
             (directory / name).write_text(text)
         check()
 
@@ -122,7 +125,7 @@ def test_a_writer_frozen_in_any_line_does_no_harm(kind, wakes, tmp_path):
 
 def test_the_release_cancels_a_write_that_began_later(tmp_path):
     (first, second), late = job(out := tmp_path / "run"), contextlib.ExitStack()
-    write(out, "first", lambda: (late.enter_context(atomic_directory(out)) / FILES[0]).touch())
+    write(out, "first", lambda: (late.enter_context(KIND.writing(out)) / FILES[0]).touch())
     first.close()
     second.close()
     with pytest.raises(OSError, match="Another process"):

@@ -144,13 +144,13 @@ def test_earlier_run_is_kept_without_force(tmp_path):
     assert contents(tmp_path / "run") == before
 
 
-def test_force_replaces_whole_run_directory(tmp_path):
+def test_force_replaces_the_run_and_keeps_other_files(tmp_path):
     write(tmp_path / "run")
     (tmp_path / "run" / "notes.txt").touch()
     write(tmp_path / "run", force=True, loss=0.1)
     assert read_run(tmp_path / "run").run["result"]["loss"] == 0.1
     assert [path.name for path in tmp_path.iterdir()] == ["run"]
-    assert "notes.txt" not in contents(tmp_path / "run")
+    assert "notes.txt" in contents(tmp_path / "run")
 
 
 @pytest.mark.parametrize("kind", ["directory", "file"])
@@ -221,7 +221,7 @@ def test_failed_rename_restores_earlier_run(tmp_path, monkeypatch):
     failed = []
 
     def fail_to_take_the_place(self, target):
-        if self.name.startswith(".run.") or (Path(target) == out / "ranks.csv" and len(failed) < 2):
+        if Path(target) == out / "ranks.csv" and not failed:
             failed.append(self)
             no_space()
         return rename(self, target)
@@ -231,8 +231,8 @@ def test_failed_rename_restores_earlier_run(tmp_path, monkeypatch):
         write(out, force=True, loss=0.1)
     assert failed
     assert out.is_dir()
-    assert contents(out) == before
     kept = str(raised.value).split("complete result is in")[1].split("'")[1]
+    assert {path.name: path.read_bytes() for path in out.iterdir() if path != Path(kept)} == before
     monkeypatch.undo()
     (tmp_path / "run.status").mkdir()
     write(out, force=True)  # the next job keeps it

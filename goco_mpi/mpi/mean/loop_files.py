@@ -85,7 +85,7 @@ class LoopFiles:
         steps, wall_s = self._protocol.step, time.perf_counter() - self._begin_s
 
         def write(path: Path, check: Check) -> None:
-            loop_directory.write(path, steps, wall_s, ranks, environment, check, len(ranks) < self._session.size)
+            loop_directory.write(path, steps, wall_s, ranks, environment, check)
 
         message = self._session.from_root(lambda: self._directory.save(write, "The record of this loop"))
         if message and self._session.root:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import os
+import re
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -23,6 +25,10 @@ from goco_mpi.mpi.stop.stop_requests import check_no_stop_file, stop_file
 from goco_mpi.record import atomic_files, checkpoint_files
 from goco_mpi.record.earlier_jobs import with_earlier_rows
 from goco_mpi.record.outcome import Outcome
+from goco_mpi.record.own_files import in_the_way
+
+MAX_NOTE_BYTES = 1 << 22
+"""No stop file or end file of a job is larger."""
 
 
 class RunDirectory(OutputDirectory):
@@ -69,15 +75,22 @@ class RunDirectory(OutputDirectory):
     def _end_file(self) -> Path:
         return stop_file(self.path).with_suffix(".ended")
 
+    def _remove_end_file(self) -> None:
+        """Delete the exit code and the unresponsive ranks that an earlier job has noted before its abort."""
+        with contextlib.suppress(OSError):
+            if not _remove_if(self._end_file, rb"(-?\d+\n(\d+ .*\n)*)?") and os.path.lexists(self._end_file):
+                raise in_the_way(self._end_file, "--out")
+
     def _find_resume_point(self, config: RunConfig, verbose: bool) -> ResumePoint:
         from goco_mpi.mpi.run import same_data  # the other ranks may need neither
         from goco_mpi.record import run_directory
 
-        run_directory.check_output(self.path, self.force or self.resume)
-        with contextlib.suppress(OSError):
-            self._end_file.unlink()
-        point = resume.finished_point(self.path, config, self._session.size) if self.resume else None
+        self._remove_end_file()
+        point = None
+        if self.resume and run_directory.is_run(self.path):
+            point = resume.finished_point(self.path, config, self._session.size)
         if point is None:
+            run_directory.check_output(self.path, self.force or self.resume)
             check_no_stop_file(self.path)
             point = resume.find_resume_point(self.path, config, self._session.size, self.resume, self.force)
             if self.resume and verbose:
@@ -95,7 +108,8 @@ class RunDirectory(OutputDirectory):
     def running(self) -> Iterator[StatusWriter]:
         """Yield the observer that writes the status.
 
-        When the run ends or raises, its stop file is deleted, and so is the directory of its checkpoints if empty.
+        When the run ends or raises, its stop file is deleted unless it has a text, and so is an empty directory of
+        checkpoints.
         """
         try:
             yield StatusWriter(self.status)
@@ -108,7 +122,7 @@ class RunDirectory(OutputDirectory):
     def _tidy(self) -> None:
         if self._session.root and not self.claim.is_lost():
             with contextlib.suppress(OSError):
-                stop_file(self.path).unlink(missing_ok=True)
+                _remove_if(stop_file(self.path), rb"\S{0,100}\s*")  # a job script writes the number of its job
             with contextlib.suppress(OSError):
                 checkpoint_files.directory_of(self.path).rmdir()
 
@@ -176,7 +190,7 @@ class RunDirectory(OutputDirectory):
             judge = partial(find_problem, config, out=path)
             is_begun = bool(outcome.absent) and not (path / "run.json").exists()  # by a frozen rank
             replaces = self.force or self.resume or is_begun or self._result_of_job() is not None
-            return write_run(path, config, of_job, outcome, replaces, check_all, judge)
+            return write_run(path, config, of_job, outcome, replaces, check_all, judge, is_checked=True)
 
         self._session.stop_if_excluded()
         try:
@@ -197,6 +211,15 @@ class RunDirectory(OutputDirectory):
             if run["environment"]["job"] == self.claim.token is not None:
                 return dict(run["result"])
         return None
+
+
+def _remove_if(file: Path, content: bytes) -> bool:
+    """Delete a small file if a regular expression matches its content; return whether it did."""
+    if not atomic_files.is_plain_file(file) or file.stat().st_size > MAX_NOTE_BYTES:
+        return False
+    if is_expected := bool(re.fullmatch(content, file.read_bytes())):
+        file.unlink()
+    return is_expected
 
 
 def _print(text: str) -> None:

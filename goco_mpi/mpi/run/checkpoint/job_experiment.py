@@ -18,6 +18,7 @@ from goco_mpi.core.methods.goco import age_grows
 from goco_mpi.errors import InputError
 from goco_mpi.mpi.run.loading import copies_in_memory
 from goco_mpi.record import checkpoint_files
+from goco_mpi.record.resumable import resumable_checkpoints
 
 
 def experiment_of_job(
@@ -71,8 +72,8 @@ def _documents(out: Path) -> list[dict[str, Any]]:
     """Return the document of each checkpoint, newest first, or else that of the result of the run."""
     from goco_mpi.record.run_directory import read_run
 
-    documents = [found.document for found in checkpoint_files.complete_checkpoints(checkpoint_files.directory_of(out))]
-    return [read_run(out).run] if not any(documents) and (out / "run.json").exists() else list(filter(None, documents))
+    documents = [found.document for found in resumable_checkpoints(checkpoint_files.directory_of(out))]
+    return [read_run(out).run] if not documents and (out / "run.json").exists() else documents
 
 
 def _recorded_tables(out: Path, name: str) -> list[dict[str, Any]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import shlex
 import sys
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -15,11 +15,10 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import InputError, shell_word
 from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.ranks import Ranks
-from goco_mpi.record import checkpoint_files
+from goco_mpi.record import checkpoint_files, command, resumable
 from goco_mpi.record.checkpoint_files import (
     CheckpointFiles,
     CompleteCheckpoint,
-    DamagedError,
     OtherRanksError,
 )
 from goco_mpi.record.claim import Claim
@@ -27,6 +26,7 @@ from goco_mpi.record.data_identity import DataIdentity, identity_in
 from goco_mpi.record.earlier_jobs import FIRST_JOB, first_job, with_histories
 from goco_mpi.record.endings import UNFINISHED
 from goco_mpi.record.outcome import ALL_ROWS, SOLVER_ENDS
+from goco_mpi.record.own_files import in_the_way
 
 
 @dataclass(frozen=True)
@@ -49,6 +49,10 @@ class ResumePoint:
     claim : Claim, optional
     keeps_first_scaling : bool
         Whether the run began in a version that divided all sparse features by their root mean square.
+    replaces : bool
+        Whether the checkpoints up to ``newest_id`` are of an earlier run, which ``--force`` replaces.
+    warm_start : Path, optional
+        The run directory, if its result has the only parameters that are left.
     """
 
     directory: Path
@@ -59,6 +63,8 @@ class ResumePoint:
     is_finished: bool = False
     claim: Claim | None = None
     keeps_first_scaling: bool = False
+    replaces: bool = False
+    warm_start: Path | None = None
 
     @property
     def metadata(self) -> dict[str, Any]:
@@ -91,6 +97,14 @@ class ResumePoint:
         files.protect(*self.checkpoints)
         return files
 
+    def remove_replaced(self) -> None:
+        """Delete the checkpoints that ``--force`` replaces. On one rank, when the new run has passed all its checks.
+
+        Those of the new run have higher numbers, so that a rank which freezes in this call cannot delete them.
+        """
+        if self.claim is None or not self.claim.is_lost():
+            checkpoint_files.remove_all(self.directory, up_to=self.newest_id)
+
 
 def finished_point(out: Path, config: RunConfig, n_ranks: int) -> ResumePoint | None:
     """Return the end of the run, if the run directory has the final result of this experiment.
@@ -116,7 +130,7 @@ def finished_point(out: Path, config: RunConfig, n_ranks: int) -> ResumePoint | 
 def _has_checkpoints_of_others(directory: Path, data: DataIdentity | None) -> bool:
     """Return whether a run with ``--force`` has begun on other rows than those of the result."""
     try:
-        found = [identity_in(one.document) for one in checkpoint_files.complete_checkpoints(directory)]
+        found = [identity_in(one.document) for one in resumable.resumable_checkpoints(directory)]
     except InputError:
         return False
     return data is not None and any(one is not None and one.checksum != data.checksum for one in found)
@@ -158,7 +172,7 @@ def find_resume_point(out: Path, config: RunConfig, n_ranks: int, resume: bool, 
     resume : bool
         Resume from the newest checkpoint, if there is one.
     force : bool
-        Without ``resume``: delete the checkpoints of an earlier run.
+        Without ``resume``: accept the checkpoints of an earlier run, for `ResumePoint.remove_replaced`.
 
     Raises
     ------
@@ -169,45 +183,51 @@ def find_resume_point(out: Path, config: RunConfig, n_ranks: int, resume: bool, 
     directory = checkpoint_files.directory_of(out)
     newest_id = checkpoint_files.newest_number(directory)
     if not resume:
-        if newest_id and not force:
+        has_files = checkpoint_files.has_files(directory)
+        if has_files and not force:
             raise InputError(
                 f"{str(directory)!r} has checkpoints of an earlier run. Resume it with --resume, choose another --out, "
                 "or start from the beginning with --force."
             )
-        checkpoint_files.remove_all(directory)
-        return ResumePoint(directory)
+        if (link := checkpoint_files.linked_file(directory)) is not None:
+            raise in_the_way(link, "--out")
+        return ResumePoint(directory, newest_id=newest_id, replaces=has_files)
+    checkpoints = resumable.resumable_checkpoints(directory)
     try:
-        checkpoints = _checked_checkpoints(out, config, n_ranks)
+        for checkpoint in checkpoints:
+            checkpoint_files.check_same_run(checkpoint, config, n_ranks)
+        if not any(map(resumable.has_state, checkpoints)):
+            return _without_checkpoint(out, config, n_ranks, ResumePoint(directory, newest_id=newest_id))
     except OtherRanksError as error:
         raise _new_run(error, out, n_ranks) from None
-    if newest_id and not checkpoints:
-        notify(f"no checkpoint in {str(directory)!r} is complete: the run starts from the beginning")
-    data = identity_in(checkpoints[0].document) if checkpoints else None
-    is_older = bool(checkpoints) and checkpoint_files.BY_DEVIATION not in checkpoints[0].document
+    data, is_older = identity_in(checkpoints[0].document), checkpoint_files.BY_DEVIATION not in checkpoints[0].document
     return ResumePoint(directory, with_histories(out, checkpoints), newest_id, data, keeps_first_scaling=is_older)
 
 
-def _checked_checkpoints(out: Path, config: RunConfig, n_ranks: int) -> list[CompleteCheckpoint]:
-    """Return the checkpoints of a run directory, after a check that this job may continue its run."""
-    directory, checkpoints = checkpoint_files.directory_of(out), []
-    for checkpoint in checkpoint_files.complete_checkpoints(directory):
-        try:
-            checkpoint_files.check_same_run(checkpoint, config, n_ranks)
-            checkpoints.append(checkpoint)
-        except DamagedError as error:
-            notify(f"{error}; looking for an older checkpoint")
-    if not checkpoints and (out / "run.json").exists():
-        from goco_mpi.record.run_directory import read_run
+def _without_checkpoint(out: Path, config: RunConfig, n_ranks: int, point: ResumePoint) -> ResumePoint:
+    """Return the beginning of a run with ``--resume`` for which no checkpoint has an intact state."""
+    from goco_mpi.record.run_directory import read_run
 
+    directory = str(point.directory)
+    is_damaged = bool(checkpoint_files.complete_checkpoints(point.directory))
+    if (out / "run.json").exists():
         _check_recorded_run(out, run := read_run(out).run, config, n_ranks)
-        if run["result"].get("provisional"):
-            return []
+        if is_damaged and not _has_seen_test_rows(run["result"]):
+            notify(f"no checkpoint in {directory!r} has intact parameters: the rounds begin again at the saved result")
+            return replace(point, data=identity_in(run), warm_start=out)
+        if not run["result"].get("provisional"):
+            raise InputError(
+                f"The run directory {str(out)!r} has a result, but {directory!r} has no complete checkpoint to resume "
+                f"from. Begin at that result with --warm-start {shell_word(out)} and another --out."
+            )
+    elif is_damaged:
         raise InputError(
-            f"The run directory {str(out)!r} has a result, but {str(directory)!r} has no complete checkpoint to resume "
-            f"from. Begin at that result with --warm-start {shell_word(out)} and another --out, or start from the "
-            "beginning with --force instead of --resume."
+            f"All files with parameters in {directory!r} are damaged or missing. Restore them from a backup, or start "
+            "from the beginning with --force instead of --resume."
         )
-    return checkpoints
+    if checkpoint_files.has_files(point.directory):
+        notify(f"no checkpoint in {directory!r} is complete: the run starts from the beginning")
+    return point
 
 
 def print_beginning(out: Path, config: RunConfig, point: ResumePoint) -> None:
@@ -217,10 +237,10 @@ def print_beginning(out: Path, config: RunConfig, point: ResumePoint) -> None:
         notify(f"the run continues from round {min(newest.rounds)}, with the checkpoint {newest.path}")
         if point.data is None and config.data.source not in NO_PATHS:
             notify("that checkpoint is of an older goco. It cannot show whether the data are still the same")
-    else:
-        keeps = config.checkpoint.every is not None or config.checkpoint.every_s is not None
-        advice = "" if keeps else ". With --set checkpoint.every=100 it saves one every 100 rounds"
-        notify(f"{str(out)!r} has no checkpoint: the run starts from the beginning{advice}")
+        if min(newest.rounds) >= config.rounds:
+            notify(f"no rounds are left, so the run is only evaluated. To train on, raise rounds above {config.rounds}")
+    elif point.warm_start is None:
+        notify(f"{str(out)!r} has no checkpoint: the run starts from the beginning")
 
 
 def warm_start(session: Session, source: Path, is_scored: bool = False) -> Array:
@@ -243,27 +263,27 @@ def warm_start(session: Session, source: Path, is_scored: bool = False) -> Array
     def mean() -> Array:
         from goco_mpi.record.run_directory import read_result_params, read_run
 
-        params: Array | None
-        if (source / "params.npy").exists():
-            params = read_result_params(source)
-            if is_scored and (source / "run.json").exists() and _has_seen_test_rows(read_run(source).run["result"]):
-                notify(
-                    f"the model of {str(source)!r} was fitted to its test rows too. If they are those of this run, its "
-                    "test scores are too good until it has converged"
-                )
-        else:
+        problem = (
+            "--warm-start must be a run directory, or a directory with checkpoints. Got "
+            f"{str(source)!r}, which has neither params.npy nor a checkpoint with intact parameters."
+        )
+        if has_result := (source / "params.npy").exists():
             try:
-                params = checkpoint_files.mean_params(source)
-                if params is None:
-                    params = checkpoint_files.mean_params(checkpoint_files.directory_of(source))
-            except DamagedError as error:
-                raise InputError(f"--warm-start needs a run that can be read. {error}. Give another.") from None
-        if params is None:
-            raise InputError(
-                "--warm-start must be a run directory, or a directory with checkpoints. Got "
-                f"{str(source)!r}, which has neither params.npy nor a complete checkpoint."
-            )
-        return params
+                params = read_result_params(source)
+                if is_scored and (source / "run.json").exists() and _has_seen_test_rows(read_run(source).run["result"]):
+                    notify(
+                        f"the model of {str(source)!r} was fitted to its test rows too. If they are those of this run, "
+                        "its test scores are too good until it has converged"
+                    )
+                return params
+            except InputError as error:
+                problem = str(error)
+        for directory in (source, checkpoint_files.directory_of(source)):
+            if (found := resumable.mean_params(directory)) is not None:
+                if has_result:
+                    notify(f"{problem} The run begins at the checkpoint in {str(directory)!r}")
+                return found
+        raise InputError(problem)
 
     return session.from_root(mean)
 
@@ -287,21 +307,21 @@ def check_warm_start(ranks: Ranks, source: Path, params: Array, n_params: int, i
 def _new_run(error: OtherRanksError, out: Path, n_ranks: int) -> InputError:
     """Return the error with the command that starts a new run at the newest parameters."""
     directory, new, result = checkpoint_files.directory_of(out), f"{out}-on-{n_ranks}", out / "params.npy"
-    newest = checkpoint_files.complete_checkpoints(directory)[:1]
+    newest = resumable.resumable_checkpoints(directory)[:1]
     has_newest = result.exists() and all(one.path.stat().st_mtime <= result.stat().st_mtime for one in newest)
     if has_newest and newest:
         from goco_mpi.record.run_directory import read_run
 
         has_newest = not read_run(out).run["result"].get("provisional")  # which has the parameters of one rank
     source = str(out if has_newest else directory)
-    command = f"train(..., out={new!r}, warm_start={source!r})"
-    if sys.argv[1:2] == ["run"]:
-        replaced = ("--out", "--warm-start")
-        words = [b for a, b in itertools.pairwise(sys.argv) if a not in replaced and b.split("=")[0] not in replaced]
-        command = f"goco {shlex.join(words)} --out {shell_word(new)} --warm-start {shell_word(source)}"
+    call = f"train(..., out={new!r}, warm_start={source!r})"
+    if command.words is not None:
+        replaced, pairs = ("--out", "--warm-start"), itertools.pairwise(command.words)
+        words = [b for a, b in pairs if a not in replaced and b.split("=")[0] not in replaced]
+        call = f"goco {shlex.join(words)} --out {shell_word(new)} --warm-start {shell_word(source)}"
     return InputError(
         f"{error}, or start from the beginning with --force instead of --resume. Only the method lbfgs resumes on "
-        f"another number of ranks. This starts a new run at the newest mean of the parameters: {command}"
+        f"another number of ranks. This starts a new run at the newest mean of the parameters: {call}"
     )
 
 

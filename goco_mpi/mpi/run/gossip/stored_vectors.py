@@ -10,10 +10,10 @@ from goco_mpi.core.methods import State, WorkerContext
 from goco_mpi.core.received_weights import Tally
 from goco_mpi.errors import RunError, ranks_text
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint, notify
-from goco_mpi.mpi.run.checkpoint.stored_state import PartSummary, newest_readable, read_part
+from goco_mpi.mpi.run.checkpoint.stored_state import PartSummary, newest_readable, read_part, unreadable
 from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.ranks import Ranks
-from goco_mpi.record.checkpoint_files import CompleteCheckpoint, in_mean
+from goco_mpi.record.checkpoint_files import CompleteCheckpoint, DamagedError, in_mean
 from goco_mpi.record.missing_parts import Stored, begun_again, without_counts
 
 
@@ -31,7 +31,14 @@ def read_vectors(
         own, rounds = stored[session.rank], [one.round for one in found.values()]
         return readable.resumed_in(rounds), own | {"exchange": own["exchange"] | {"oldest_round": min(rounds)}}
     newest = readable.newest
-    own = session.on_all_ranks(lambda: stored.get(session.rank) or without_counts(read_part(checkpoint, newest, like)))
+
+    def own_or_newest() -> Stored:
+        try:
+            return stored.get(session.rank) or without_counts(read_part(checkpoint, newest, like))
+        except DamagedError as error:
+            raise unreadable(point, str(error)) from None
+
+    own = session.on_all_ranks(own_or_newest)
     return readable.resumed_in([found[newest].round] * session.size), _at_mean(session, layout, context, own, found)
 
 
@@ -42,7 +49,7 @@ def _at_mean(
     rank, rounds, has_file = session.rank, [one.round for one in found.values()], session.rank in found
     channels = zip(context.neighbors, own["exchange"].get("channels", ()), strict=False)
     heard = {other: channel["newest_round"] for other, channel in channels if channel is not None}
-    ages, all_heard = zip(*session.comm.allgather((Attendance.stored(own["attendance"]), heard)), strict=True)
+    ages, all_heard = zip(*session.comm.allgather((Attendance.stored(own.get("attendance", ())), heard)), strict=True)
     counted = np.compress(in_mean(rounds, [ages[one] for one in found]), list(found))
     mean = np.empty_like(own["params"])
     session.comm.Reduce(np.where(rank in counted, own["params"] / len(counted), 0.0), mean)

@@ -17,7 +17,9 @@ def read_solver(
     session: Session, on_time: Ranks, point: ResumePoint, context: WorkerContext, like: State
 ) -> tuple[CompleteCheckpoint, Stored]:
     """Return the checkpoint of `newest_readable`, and its newest solver with the counts of this rank. Collective."""
-    checkpoint, stored, found = readable = newest_readable(session, on_time, point, like, solver_round)
+    checkpoint, stored, found = readable = newest_readable(
+        session, on_time, point, like, solver_round, needs_one_file=True
+    )
     if on_time.root and checkpoint.document["n_ranks"] <= context.n_shards < session.size:
         notify(
             f"a resumed run keeps its shards, so that only {context.n_shards} of {session.size} ranks own rows. "
