@@ -77,6 +77,8 @@ class Engine(ABC):
             if point.checkpoints:
                 self.resumed_from, stored = self._read_checkpoint(point, context, state)
                 files.protect(self.resumed_from)
+            if point.replaces:
+                self.on_time.from_root(point.remove_replaced)
             self.checkpoints = self.checkpoint_writer(layout, files, session.prefix)
         # Connect after everything that may fail: a transport has posted receives, which only its end completes.
         answers.set_turn(False)  # the transports call MPI from now on

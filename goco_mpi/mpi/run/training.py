@@ -78,6 +78,8 @@ def train_experiment(
     """
     # These steps need every rank, or the disk of rank 0. After the loading, some may be late.
     needs = needs_of(session, config, control.observers)
+    if control.resume_point is not None:
+        warm_start = control.resume_point.warm_start or warm_start
     warm = None if warm_start is None else resume.warm_start(session, warm_start, config.data.test_fraction > 0.0)
     with contextlib.ExitStack() as stack:
         layout = _lay_out(session, config)
