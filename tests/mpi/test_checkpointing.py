@@ -329,7 +329,8 @@ def test_a_damaged_file_makes_all_ranks_use_an_older_checkpoint(
 
 @pytest.mark.ranks(3)
 @pytest.mark.mpi(min_size=3)
-@pytest.mark.variants("all")
+@pytest.mark.medium
+@pytest.mark.variants(6)
 @pytest.mark.parametrize("name", METHODS)
 def test_the_only_checkpoint_continues_without_a_damaged_file(session: Session, name: str) -> None:
     config = parse_config(scripted(3, **METHODS[name]) | {"rounds": 20, "checkpoint": {"every": 20}})
