@@ -6,6 +6,7 @@ It replaces only an empty file, or one whose content shows that goco has written
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -41,6 +42,8 @@ class FileKind:
     def _check_content(self, path: Path) -> None:
         if not path.exists():
             return
+        if path.is_dir():
+            raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR))
         if path.is_file():
             with path.open("rb") as file:
                 if os.fstat(file.fileno()).st_size == 0 or self.is_own(file):

@@ -116,7 +116,7 @@ def check_record(out: Path, n_ranks: int, rounds: int = 20) -> dict[str, Any]:
     assert sorted(path.name for path in out.iterdir()) == [*events, *FILES]
     assert sorted(path.name for path in out.parent.iterdir() if path.name.startswith(f".{out.name}")) == []
     document: dict[str, Any] = json.loads((out / "run.json").read_text())
-    assert set(document) == {"schema_version", "config", "environment", "result"}
+    assert set(document) == {"schema_version", "config", "environment", "result", "files"}
     assert document["schema_version"] == SCHEMA_VERSION
     assert document["config"]["rounds"] == rounds
     assert document["environment"]["n_ranks"] == n_ranks
@@ -405,7 +405,7 @@ def test_earlier_run_is_detected_before_training(experiment: Path, mpiexec: list
     # With so many rounds the test ends in time only if the command fails before the first one.
     settings = ["--set", f"rounds={10**9}", "--out", out]
     ended = run(*mpiexec, "-n", "3", *GOCO, "run", experiment, *settings, cwd=experiment.parent)
-    assert "--force" in one_error_line(ended, 2)
+    assert "is no run directory" in one_error_line(ended, 2)
     assert content(out) == {"run.json": b"an earlier run"}
 
 
