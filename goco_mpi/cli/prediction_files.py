@@ -35,7 +35,7 @@ MAX_HEADER_BYTES = 1 << 22
 
 
 def _are_of_coefficients(names: list[str]) -> bool:
-    from goco_mpi.report.coefficients import UNCERTAINTY
+    from goco_mpi.estimators.contrasts import UNCERTAINTY
 
     if names[:3] != ["name", "column", "value"] or "coefficient" not in names[3:5]:
         return False
