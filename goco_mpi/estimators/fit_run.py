@@ -30,6 +30,7 @@ from goco_mpi.linear.paths.plan import PathPlan
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.linear.solvers.state import InterimResult, Watch
 from goco_mpi.mpi.membership import exit_hooks
+from goco_mpi.mpi.membership.watchdog import limited_save
 from goco_mpi.mpi.output import Check, OutputDirectory
 from goco_mpi.pieces.sums import Computation
 from goco_mpi.pieces.terms import Term
@@ -282,8 +283,9 @@ class FitRun(FitProgress):
             self._failures.add(what)
 
     def _await_writer(self) -> None:
-        if self._writer is not None:
-            self._writer.join()
+        if self._writer is not None and self._writer.is_alive():
+            with limited_save(self._out):
+                self._writer.join()
 
     def _numbers(self) -> dict[str, Any]:
         work, holders = self._work, self._ranks.holders

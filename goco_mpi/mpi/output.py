@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from goco_mpi.errors import GocoError, InputError
 from goco_mpi.mpi.membership.own_signs import own
+from goco_mpi.mpi.membership.watchdog import limited_save
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record import atomic_files, status_files
 from goco_mpi.record.claim import Claim, Ticket, new_token
@@ -98,7 +99,8 @@ class OutputDirectory:
         alone has failed, the next rank becomes the root.
         """
         try:
-            return self._save(write, name)
+            with limited_save(self.path):
+                return self._save(write, name)
         except (OSError, GocoError) as error:
             self._ranks.give_way(error)
             raise

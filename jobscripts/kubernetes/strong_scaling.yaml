@@ -42,7 +42,12 @@ spec:
 
               out='' stopped='' run='' absent='' unfinished=''
               supervise() { # supervise COMMAND...: launch the run in $out, and return the exit code that its files show
-                  rm -f -- "$out.ended" || return # written before an abort: the exit code, then RANK HOST of each frozen rank
+                  # $out.ended is written before an abort: the exit code, then RANK HOST of each frozen rank.
+                  if grep -qsvE '^[0-9]+( .*)?$' -- "$out.ended"; then
+                      echo "goco: $out.ended was not written by goco, which needs that name. Move it away." >&2
+                      return 2
+                  fi
+                  rm -f -- "$out.ended" || return
                   earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
                   if [ -n "$stopped$unfinished" ]; then
                       echo "goco: the run in $out is not started, as the job was stopped." >&2

@@ -117,7 +117,12 @@ has_result() { # whether this launch has written its final record
 
 out='' stopped='' run='' absent='' unfinished=''
 supervise() { # supervise COMMAND...: launch the run in $out, and return the exit code that its files show
-    rm -f -- "$out.ended" || return # written before an abort: the exit code, then RANK HOST of each frozen rank
+    # $out.ended is written before an abort: the exit code, then RANK HOST of each frozen rank.
+    if grep -qsvE '^[0-9]+( .*)?$' -- "$out.ended"; then
+        echo "goco: $out.ended was not written by goco, which needs that name. Move it away." >&2
+        return 2
+    fi
+    rm -f -- "$out.ended" || return
     earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
     if [ -n "$stopped$unfinished" ]; then
         echo "goco: the run in $out is not started, as the job was stopped." >&2
@@ -163,7 +168,7 @@ stop() {
     stopped=yes
     [ -n "$run" ] || return 0
     if [ "$protocol" = mpiexec ]; then
-        echo "$SLURM_JOB_ID, restarted ${SLURM_RESTART_COUNT:-0} times" >"$out.stop"
+        [ -s "$out.stop" ] || echo "$SLURM_JOB_ID, restarted ${SLURM_RESTART_COUNT:-0} times" >"$out.stop"
     else
         kill -USR1 "$run"
     fi
@@ -176,7 +181,7 @@ train() { # train RANKS EXPERIMENT OUT [ARGUMENT...]: start a run, or resume it
     out=$3
     shift 3
     mkdir -p "$(dirname "$out")"
-    [ ! -s "$out.stop" ] || rm "$out.stop" # left by a killed job; the file of a user is empty
+    [ "$(wc -w 2>/dev/null <"$out.stop")" != 1 ] || rm "$out.stop" # a killed job has left its number
     supervise launch "$ranks" "${goco[@]}" run "$experiment" --out "$out" --ranks "$ranks" --resume "$@"
 }
 

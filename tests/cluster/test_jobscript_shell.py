@@ -247,6 +247,15 @@ def test_only_stop_file_of_earlier_job_is_deleted(shell: Shell) -> None:
     assert stop.exists()  # goco refuses to start
 
 
+@pytest.mark.parametrize("name", ["small.stop", "small.ended"])
+def test_a_script_keeps_notes_under_the_names_of_its_files(shell, name):
+    notes = shell.directory / "runs" / name
+    notes.parent.mkdir()
+    notes.write_text("a week of notes\n")
+    shell.run("pbs", "small.toml")
+    assert notes.read_text() == "a week of notes\n"
+
+
 @pytest.mark.parametrize(("behaviour", "code"), [("0", 0), ("7", 7)])
 def test_signal_is_passed_on_to_srun(shell: Shell, behaviour: str, code: int) -> None:
     shell.keep_checkpoint()

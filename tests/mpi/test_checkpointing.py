@@ -490,18 +490,12 @@ def test_states_that_cannot_be_saved_are_rejected_at_the_start(session: Session)
 
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.usefixtures("own_state")
-def test_a_stopped_run_with_such_a_state_returns_its_outcome(
-    session: Session, capsys: pytest.CaptureFixture[str]
-) -> None:
-    config = real(session.size, rounds=100_000, stop={"time_limit_s": 0.1})
+def test_a_default_checkpoint_of_such_a_state_has_the_parameters(session):
+    config = parse_config_with(real(session.size, rounds=30), checkpoint={})
     with common_directory(session) as directory:
-        outcome = run_with_checkpoints(session, directory / "run", parse_config_with(config, checkpoint={}))
-        assert not checkpoint_files.complete_checkpoints(checkpoint_files.directory_of(directory / "run"))
-    said = capsys.readouterr().err
-    if outcome is None:
-        assert said == ""
-        return
-    assert said.count("\n") == 1
-    assert "OwnState cannot be saved in a checkpoint" in said
-    assert outcome.stopped_by == "time_limit_s"
-    assert [row["checkpoints_failed"] for row in outcome.ranks] == [1] * session.size
+        first = run_with_checkpoints(session, directory / "run", config)
+        second = run_with_checkpoints(session, directory / "run", replace(config, rounds=31), resume=True)
+    if second is not None:
+        assert second.history[0]["round"] == 30
+        assert second.history[0]["loss"] == pytest.approx(first.history[-1]["loss"], rel=0.01)
+        assert second.history[0]["loss"] < first.history[0]["loss"] / 2

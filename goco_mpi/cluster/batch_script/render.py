@@ -126,8 +126,8 @@ echo "threads   ${{OMP_NUM_THREADS:-all cores of each node}}"
 
 
 def _train(job: Job, scheduler: Scheduler) -> str:
-    by_srun, by_file = 'kill -USR1 "$run"', f'echo "{scheduler.job}" >"$out.stop"'
-    cleanup = '    [ ! -s "$out.stop" ] || rm "$out.stop" # left by a killed job; the file of a user is empty\n'
+    by_srun, by_file = 'kill -USR1 "$run"', f'[ -s "$out.stop" ] || echo "{scheduler.job}" >"$out.stop"'
+    cleanup = '    [ "$(wc -w 2>/dev/null <"$out.stop")" != 1 ] || rm "$out.stop" # a killed job has left its number\n'
     if has_trials(job):
         stop = f'if [ "$protocol" = mpiexec ]; then\n        {by_file}\n    else\n        {by_srun}\n    fi'
     elif job.launcher == SRUN:

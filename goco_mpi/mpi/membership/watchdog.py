@@ -7,6 +7,8 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from pathlib import Path
 
 from goco_mpi.protocol.membership import limits
 
@@ -14,11 +16,13 @@ WATCH_S = 0.25
 MIN_TICKS = 16
 """A watchdog wakes up at least so often before it acts. A suspension of the whole job therefore counts little."""
 STDERR = 2
+HUNG_SAVE_CODE = 74
+"""EX_IOERR of sysexits.h. Job scripts take it for a failed rank, and restart a run that has a checkpoint."""
 _SHELL_WATCHDOG = 'timeout "$1" cat 2>/dev/null; if [ $? -eq 124 ]; then echo "$2" >&2; kill -KILL "$3"; fi'
 
 
 @contextlib.contextmanager
-def watchdog(limit_s: Callable[[], float], problem: str, code: int = 1) -> Iterator[None]:
+def watchdog(limit_s: Callable[[], float], problem: str, code: int) -> Iterator[None]:
     """Print the ``problem`` and exit if a block takes longer than a limit, which may change meanwhile."""
     has_returned = threading.Event()
 
@@ -38,6 +42,12 @@ def watchdog(limit_s: Callable[[], float], problem: str, code: int = 1) -> Itera
         yield
     finally:
         has_returned.set()
+
+
+def limited_save(path: Path) -> AbstractContextManager[None]:
+    """Limit a block that writes a directory. Its checkpoints keep the work."""
+    problem = f"the file system has not finished writing {str(path)!r}. Check its mounts."
+    return watchdog(lambda: limits.NEEDED_S, problem, HUNG_SAVE_CODE)
 
 
 @contextlib.contextmanager

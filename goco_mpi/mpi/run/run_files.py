@@ -15,6 +15,7 @@ from typing import Any
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import GocoError, InputError, RunError, hosts_text
 from goco_mpi.mpi.membership import exit_hooks, last_meeting
+from goco_mpi.mpi.membership.watchdog import limited_save
 from goco_mpi.mpi.output import Check, OutputDirectory
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
@@ -134,7 +135,8 @@ class RunDirectory(OutputDirectory):
             if self._result_of_job() is not None:
                 raise InputError("another rank was quicker")
 
-        with contextlib.suppress(GocoError, OSError):  # the final record may still succeed, or else says why not
+        # After an error the final record may still succeed, or else says why not.
+        with limited_save(self.path), contextlib.suppress(GocoError, OSError):
             check()
             outcome = with_earlier_rows(outcome, next(iter(self._point.checkpoints), None))
             self._write_run(self.path, config, self._session.environment(is_alone=True), outcome, check)
