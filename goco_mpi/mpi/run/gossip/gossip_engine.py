@@ -170,7 +170,7 @@ class GossipEngine(Engine):
         """See `Engine`."""
         layout, options = self.layout, self.config.method
         if layout.method.exchange == "central":
-            return MASTER not in ranks and len(ranks) < layout.placement.replication.min()
+            return MASTER not in ranks and len(ranks) < int(layout.placement.replication.min())
         if layout.method.exchange != "gossip" or layout.method.in_step or options.message_deadline_s == math.inf:
             return False
         return (layout.method.has_standby_holders or options.rates != "stated") and self._has_all_shards(ranks)
