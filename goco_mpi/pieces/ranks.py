@@ -196,6 +196,9 @@ class Ranks:
         """Send ``part(rank)`` to each `late` rank, which returns those of its ``senders``. Collective."""
         return []
 
+    def count_for_late(self, n_bytes: int) -> None:
+        """Note about how much a rank has passed to `to_late`, which it keeps meanwhile. All must pass the same size."""
+
     # --- actions that fail on all ranks or on none ---
 
     def gather_or_raise(self, action: Callable[[], T], any_error: bool = False) -> list[T]:
