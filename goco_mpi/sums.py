@@ -46,8 +46,9 @@ def standby_sum(
         Any objects. A rank only accesses the pieces that it holds, so that the sequence can load them when needed. Use
         several times as many pieces as ranks: the pieces of a slow rank are then spread over the others.
     time_limit_s : float
-        The call fails if pieces are missing, and none has arrived for this time. At the end, a rank is excluded if it
-        is silent, or in one call of ``function``, for so long. Fewer than half of the ranks may be cut off, and wait.
+        The call fails if pieces are missing, and none has arrived for this time. The others wait for a late rank at the
+        end, and when it is 64 MiB of totals behind. They exclude it if it is silent, or in one call of ``function``,
+        for so long. Fewer than half of the ranks may be cut off, and wait.
     comm : MPI.Intracomm, optional
         Default: all ranks of the job.
 

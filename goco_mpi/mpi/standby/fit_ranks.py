@@ -1,7 +1,7 @@
 """The ranks of fits, with sums that any number of fits use one after the other.
 
 The sums start at the first use, and end with the process. A rank that is late in one fit therefore does not delay the
-next one.
+next one, within the limit of `goco_mpi.protocol.standby.flow_control`.
 """
 
 from __future__ import annotations
@@ -105,6 +105,10 @@ class FitRanks(Session):
         ranks, result = super().without_late(action, can_spare, root_reads, ends_in_gather)
         self.driver.rules.sums.expect_late(ranks.late)
         return ranks, result
+
+    def count_for_late(self, n_bytes: int) -> None:
+        """Count these bytes like a result, so that the rows of many fits do not pile up."""
+        self.driver.rules.flow.count(n_bytes)
 
     def answering(self, late: Mapping[int, float] = Ranks.late, is_first_look: bool = False) -> Ranks:
         """See `Ranks`."""

@@ -141,12 +141,28 @@ class SumDriver:
         if between_calls is not None:
             between_calls.pause()
         self._has_failed = True
+        if self._in_program:
+            self._await_late_ranks()
         with self._session.members.in_rounds():
             result = self._perform(actions, compute, survives_loss)
         self._has_failed = False
         if between_calls is not None:
             between_calls.resume()
         return result
+
+    def _await_late_ranks(self) -> None:
+        """Wait for the ranks that are too far behind, and exclude those that are silent or stuck for the timeout."""
+        members, flow, waiting = self._session.members, self.rules.flow, None
+        for _ in flow.begin_call():
+            waiting = waiting or members.waiting(Phase.END)
+            if members.is_together:
+                members.check_losses()
+            elif self.transport.drop(members.missing.absent):
+                continue
+            began_s = time.perf_counter()
+            self.transport.progress(began_s + LONGEST_WAIT_S)
+            self.wait_s += time.perf_counter() - began_s
+            waiting.check(flow.awaited.intersection)
 
     def _perform(self, actions: Actions[T], compute: Callable[[ComputePiece], None], survives_loss: bool) -> T:
         from goco_mpi.protocol.actions import Call, ComputePiece
@@ -323,5 +339,5 @@ class PieceSums(SumDriver):
         def term(piece: int) -> Term:
             return as_term(self._function(self._pieces[piece], *arguments))
 
-        total: Array = self.drive(self.rules.sums.total(), lambda action: self.compute(action, term))
+        total: Array = self.drive(self.rules.total(), lambda action: self.compute(action, term))
         return np.array(total, order="C") if copy else read_only(total)

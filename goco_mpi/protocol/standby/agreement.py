@@ -46,7 +46,8 @@ from goco_mpi.protocol.standby.patience import BYTES_PER_LATENCY, PATIENCE
 from goco_mpi.protocol.standby.sum_messages import Kind
 
 Packed = NDArray[np.uint16]
-"""A rank and its value, pickled. The rank follows again in four bytes, and then 1 if the choice ends a computation."""
+"""A rank and its value, pickled. Then follow the size of the value in eight bytes, the rank in four, and 1 if the
+choice ends a computation."""
 
 ANSWER_S = 4e-3
 """Time that a voter may take to answer while it computes."""
@@ -120,8 +121,8 @@ class _Proposal:
         return self._pack(pickle.dumps((self._short, self._checksums))) if self._long else None
 
     def _pack(self, data: bytes) -> Packed:
-        ending = bytes(len(data) % 2) + self._content[0].to_bytes(4) + bytes([self._is_end] * 2)
-        return np.frombuffer(data + ending, np.uint16)
+        ending = self.n_bytes.to_bytes(8) + self._content[0].to_bytes(4) + bytes([self._is_end] * 2)
+        return np.frombuffer(b"".join([data, bytes(len(data) % 2), ending]), np.uint16)
 
     @cached_property
     def _checksums(self) -> list[int]:
@@ -155,6 +156,8 @@ class Agreement:
         A checksum of the ranks whose values were chosen so far.
     past_bytes : int
         The memory that all choices so far would take if they were kept.
+    chosen_bytes : int
+        Size of the last chosen value, the same on all ranks.
     outboxes : dict of int to deque of Message
     partner : PartnerWatch or None
         With two ranks.
@@ -174,7 +177,7 @@ class Agreement:
         self._answers: dict[int, Message] = {}
         self._origins = array("i")  # for each choice the rank whose value was chosen, or -1
         self._gaps: dict[int, Turn] = {}  # by their first choice
-        self.number = self.history = self.past_bytes = 0
+        self.number = self.history = self.past_bytes = self.chosen_bytes = 0
         self.outboxes: dict[int, deque[Message]] = defaultdict(deque)
         self.partner = PartnerWatch(clock, self._ask_partner) if n_ranks == 2 else None
 
@@ -222,19 +225,19 @@ class Agreement:
         is_end, is_common : bool
             Whether this value would end a computation, and whether the others are likely to have its long arrays.
         """
-        choice, found, n_bytes = self._choices[self.number], None, 0
+        choice, found = self._choices[self.number], None
         if choice.chosen is None:
             own = _Proposal(self._rank, value, is_end, is_common)
-            found, n_bytes = (yield from self._decide(choice, own, own_s, delay_s)), own.n_bytes
+            found = yield from self._decide(choice, own, own_s, delay_s)
             if choice.chosen is vars(own).get("packed", ()):
                 found = self._rank, value
-        if found is None:
-            if choice.chosen is None:
-                return None
-            found, n_bytes = pickle.loads(choice.chosen.data), choice.chosen.nbytes
-        leader, value = found
-        self.past_bytes += n_bytes
-        self._unreported_bytes += max(n_bytes, BYTES_PER_CHOICE)
+        packed = choice.outline if found and choice.chosen is None else choice.chosen
+        if packed is None:
+            return None
+        leader, value = found or pickle.loads(packed.data)
+        self.chosen_bytes = int.from_bytes(packed[-7:-3].tobytes())
+        self.past_bytes += self.chosen_bytes
+        self._unreported_bytes += max(self.chosen_bytes, BYTES_PER_CHOICE)
         self.skip_to(Turn(self.number + 1, zlib.crc32(leader.to_bytes(4), self.history), leader))
         return value
 

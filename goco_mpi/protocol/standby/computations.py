@@ -31,6 +31,7 @@ from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.standby.agreement import LOST_QUORUM, Agreement
 from goco_mpi.protocol.standby.catching_up import Actions as Actions
 from goco_mpi.protocol.standby.catching_up import CatchingUp
+from goco_mpi.protocol.standby.flow_control import FlowControl
 from goco_mpi.protocol.standby.shares import Shares
 from goco_mpi.protocol.standby.standby_sum import STATE_KINDS, StandbySum
 from goco_mpi.protocol.standby.sum_messages import Kind
@@ -59,6 +60,8 @@ class Computations:
     shares : Shares
     agreement : Agreement
     catching_up : CatchingUp
+    flow : FlowControl
+        It counts the results of `run`, `total` and `agree`. The driver of a program waits for it before each call.
     is_mixed : bool
         Whether the ranks have found that they round differently.
     """
@@ -75,6 +78,7 @@ class Computations:
         self.agreement = Agreement(rank, holders.n_ranks, holders.voters, clock, latency_s)
         self.shares = Shares(rank, holders, self.sums, clock)
         self.catching_up = CatchingUp(rank, self.sums, self.shares, self.agreement, clock)
+        self.flow = FlowControl(rank, holders.n_ranks, self.sums)
         self.is_mixed = False
         self._rank, self._team = rank, _team_of(rank, holders)
         self._clock, self._waited_until_s = clock, clock()
@@ -144,10 +148,18 @@ class Computations:
                     continue
             yield Call(partial(computation.answer, value))
 
+    def total(self) -> Actions[Array]:
+        """Return the sum of all pieces, between two computations."""
+        total = yield from self.sums.total()
+        self.flow.count(8 * total.size)
+        return total
+
     def agree(self, name: str, value: T) -> Actions[T]:
         """Return the value of one rank, between two computations."""
         self._waited_until_s = self._clock()
-        return cast("T", (yield from self._choose(name, VALUE, value))[1])
+        _, chosen = yield from self._choose(name, VALUE, value)
+        self.flow.count(self.agreement.chosen_bytes)
+        return cast("T", chosen)
 
     def _label(self, computation: Computation[Any]) -> int:
         """Return the label of the next sum or share. It differs on ranks that have taken different chosen values."""
@@ -188,6 +200,7 @@ class Computations:
         self.shares.begin_series()
         self.catching_up.begin_series()
         if kind == RESULT:
+            self.flow.count(self.agreement.chosen_bytes)
             computation.end(value, is_agreed=True)
         elif self.is_mixed and self.agreement.is_quorum_lost:
             raise RunError(LOST_QUORUM)
@@ -241,6 +254,9 @@ class Computations:
             return
         if message.kind in STATE_KINDS:
             self.catching_up.receive(sender, message)
+        elif message.kind == Kind.WINDOW:
+            self.sums.receive(sender, message)  # it has the round of the sender
+            self.flow.receive(sender, message)
         elif message.kind < Kind.PREPARE:
             self.sums.receive(sender, message)
             if message.kind >= Kind.SHARE:
@@ -250,6 +266,7 @@ class Computations:
 
     def looked(self, found: bool) -> None:
         """Note a look for messages, and whether one or a part of one has arrived."""
+        self.flow.follow()
         if (partner := self.agreement.partner) is not None:
             partner.expect(self.sums.longest_bytes)
             partner.looked(found)
@@ -260,6 +277,7 @@ class Computations:
         self.sums.ranks_failed(ranks)
         self.shares.forget()
         self.agreement.ranks_failed(ranks)
+        self.flow.ranks_failed(ranks)
 
 
 def _team_of(rank: int, holders: PieceHolders) -> Team:

@@ -26,7 +26,7 @@ ranks can then leave their *series* of rounds, and begin the next one.
 A rank may be stopped when only some of the others have its message. Those without it ask the other ranks, which send
 what they have. Every rank keeps its totals until all ranks that it exchanges messages with are past their rounds. A
 rank that fell behind takes them and computes nothing for these rounds. `goco_mpi.protocol.standby.catching_up` limits
-these totals for solvers.
+these totals for solvers, and `goco_mpi.protocol.standby.flow_control` for programs.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ SERIES_LENGTH = 1 << 26
 """Distance between the first rounds of two series."""
 SHARE_KINDS = frozenset({Kind.SHARE, Kind.SHARE_REQUEST, Kind.WANTED})
 STATE_KINDS = frozenset({Kind.STATE_REQUEST, Kind.STATE})
-KEPT_KINDS = SHARE_KINDS | STATE_KINDS | {Kind.REQUEST, Kind.END, Kind.CONFLICT, Kind.SOLVED, Kind.DROPPED}
+KEPT_KINDS = SHARE_KINDS | STATE_KINDS | {Kind.REQUEST, Kind.END, Kind.CONFLICT, Kind.SOLVED, Kind.DROPPED, Kind.WINDOW}
 """Messages that stay in an outbox when their round is over."""
 DEALT_PATIENCE = 2.0
 """Factor on the patience after a deal, whose ranks do not end at quite the same time."""

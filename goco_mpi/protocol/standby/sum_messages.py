@@ -68,7 +68,7 @@ class Kind(IntEnum):
     WANTED = 18
     """The mask of the columns that the sender wants in this share and in later ones."""
 
-    # The kinds from here on are those of `goco_mpi.protocol.standby.agreement`.
+    # These eleven kinds are those of `goco_mpi.protocol.standby.agreement`.
     PREPARE = 19
     """Asks a voter to accept no lower ballot."""
     PROMISE = 20
@@ -90,6 +90,9 @@ class Kind(IntEnum):
     """Has the chosen value, with checksums in place of its long arrays."""
     GAP = 29
     """Reports that the choices from this one on were dropped. It has the `Turn` after them."""
+
+    WINDOW = 30
+    """Reports that the sender has begun the window of this number; see `goco_mpi.protocol.standby.flow_control`."""
 
 
 def n_parts_of(value: Term, holders: PieceHolders) -> int:
