@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import sys
 import time
 import weakref
@@ -43,7 +44,8 @@ class LoopFiles:
             directory.describe_job(method="partial mean")
 
         directory.open(prepare, replaces_own=True)  # a program may have given up an earlier loop without finishing it
-        weakref.finalize(self, directory.claim.close)  # for a loop that never finishes
+        pid = os.getpid()  # a forked child must leave the claim alone
+        weakref.finalize(self, lambda: directory.claim.close() if os.getpid() == pid else None)  # if it never finishes
         self._gradients_s: list[float] = []
         self._wait_s = 0.0
         self._begin_s = self._left_s = time.perf_counter()
