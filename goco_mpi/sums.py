@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from goco_mpi.errors import InputError
+from goco_mpi.forks import ending_children
 
 if TYPE_CHECKING:
     import numpy as np
@@ -83,7 +84,8 @@ def standby_sum(
         session.check_identical("the number of pieces", len(pieces))
         sums = PieceSums(session, function, pieces, time_limit_s)
         try:
-            yield sums
+            with ending_children():
+                yield sums
         except SystemExit as end:
             _leave(session, end, sums.end)
             raise
@@ -159,7 +161,8 @@ def partial_mean(
         session.warn_of_hosts(lambda hosts: hosts_notice(hosts, (), voters=range(session.size)))
         means = PartialMeans(session, state, bfloat16, out, force)
         try:
-            yield means
+            with ending_children():
+                yield means
         except SystemExit as end:
             _leave(session, end, means.finish)
             raise

@@ -1,9 +1,12 @@
-"""Execute the file of a user's model, and name the user's line in its errors. No other module runs such a file."""
+"""Execute the file of a user's model, and name the user's line in its errors.
+
+Only the worker processes of that model run such a file elsewhere, in ``for_workers/goco_model.py``.
+"""
 
 from __future__ import annotations
 
 import contextlib
-import importlib
+import importlib.machinery
 import linecache
 import os
 import sys
@@ -14,13 +17,16 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, ClassVar
 
+from goco_mpi import forks  # noqa: F401, it guards the calls of the model
 from goco_mpi.config.own_model_keys import sources_of
 from goco_mpi.config.schema import ModelConfig
 from goco_mpi.data.own_model.global_seeds import seed_globals
 from goco_mpi.errors import GocoError, InputError
 
 MODULE = "goco_model"
-"""The ``__name__`` of the file, which therefore skips its part for ``__main__``."""
+"""The ``__name__`` of the file, which therefore skips its part for ``__main__``. Unlike the stem of the file, it
+hides no other module, and pickles stay valid if the file is renamed."""
+_FOR_WORKERS = str(Path(__file__).with_name("for_workers"))
 _LIBRARY_PLACES = "<", f"{sysconfig.get_path('stdlib')}{os.sep}", f"{Path(__file__).parents[2]}{os.sep}"
 _LIBRARY_FOLDERS = {"site-packages", "dist-packages"}
 
@@ -63,7 +69,7 @@ class ModelFile:
             return self._build(seed, **self._keys.arguments)
 
     def _prepare_imports(self) -> None:
-        """Let the file import those beside it, as a script can. Forget the modules of another or an edited model."""
+        """Let the file import those beside it, and workers the file. Forget the modules of an earlier model."""
         directory, sources = str(self._path.parent.absolute()), sources_of(self._path.absolute())
         if sources != ModelFile._last_sources:
             for name, module in list(sys.modules.items()):
@@ -71,8 +77,21 @@ class ModelFile:
                 if name != "__main__" and isinstance(file, str) and Path(file) in ModelFile._last_sources:
                     del sys.modules[name]
         ModelFile._last_sources = sources
-        sys.path[:] = [directory, *(other for other in sys.path if other != directory)]
+        others = [one for one in sys.path if one != _FOR_WORKERS and not str(one).startswith(f"{MODULE}=")]
+        others = [one for one in others if Path(one).resolve() != Path(directory).resolve()]
+        if self._is_name_taken(others):
+            others.append(directory)
+            if self._path.stem in sys.stdlib_module_names:  # a worker starts with the working directory in its path
+                os.environ["PYTHONSAFEPATH"] = "1"
+        else:
+            others.insert(0, directory)
+        sys.path[:] = [*others, _FOR_WORKERS, f"{MODULE}={self._path.absolute()}"]
         importlib.invalidate_caches()
+
+    def _is_name_taken(self, path: list[str]) -> bool:
+        """Return whether the file would hide a module of Python or of a library, as ``random.py`` does."""
+        spec = importlib.machinery.PathFinder.find_spec(self._path.stem, path)
+        return spec is not None and spec.origin is not None and not self._is_of_user(spec.origin)
 
     @contextlib.contextmanager
     def guard(self, call: str, function: object = None) -> Iterator[None]:

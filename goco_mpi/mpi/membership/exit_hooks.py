@@ -19,6 +19,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from goco_mpi import forks
 from goco_mpi.errors import GocoError
 from goco_mpi.mpi import rank_process
 
@@ -75,14 +76,15 @@ def watch() -> None:
             _Process.exit_code = 1
             abort("ended with the error above, and with it the job.")
 
-    def leave(status: object = None, /) -> NoReturn:
-        import threading
-
-        is_noted = status and threading.current_thread() is threading.main_thread()
-        raise (_NotedExit if is_noted else SystemExit)(status)
-
-    sys.excepthook, sys.exit = on_exception, leave
+    sys.excepthook, sys.exit = on_exception, _noting_exit
     _register_exit()
+
+
+def _noting_exit(status: object = None, /) -> NoReturn:
+    import threading
+
+    is_noted = status and threading.current_thread() is threading.main_thread()
+    raise (_NotedExit if is_noted else SystemExit)(status)
 
 
 def exit_with_others(code: int) -> NoReturn:
@@ -227,6 +229,20 @@ def _end() -> None:
 def _run_last_actions() -> None:
     while _last_actions:
         _last_actions.pop(0)()
+
+
+def _leave_hooks_to_parent() -> None:
+    """Keep a forked child from the last steps of its rank, and from mpi4py's finalize, which would break the job."""
+    _last_actions.clear()
+    _unsaved.clear()
+    _Process.exit_code = None
+    if rank_process.running_mpi() and not forks.is_worker_fork(sys._getframe().f_back):
+        vars(sys).pop("last_value", None)
+        sys.exit = _noting_exit
+        atexit.register(lambda: forks.exit_child(1 if hasattr(sys, "last_value") else _Process.exit_code))
+
+
+os.register_at_fork(after_in_child=_leave_hooks_to_parent)
 
 
 def _others_may_wait_in_start() -> bool:

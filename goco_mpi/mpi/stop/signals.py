@@ -44,6 +44,9 @@ class _Unhandled(NamedTuple):
 
 
 _unhandled: list[_Unhandled] = []
+_replaced: list[dict[signal.Signals, tuple[signal._HANDLER, signal._HANDLER]]] = []
+"""For each `StopSignals` whose handlers are in place: its own handler of each signal, and the one before."""
+_forking = threading.local()
 
 
 def stop_signals(environment: Mapping[str, str] = os.environ) -> tuple[signal.Signals, ...]:
@@ -85,12 +88,33 @@ def _is_default(number: signal.Signals, handler: signal._HANDLER) -> bool:
     return handler == signal.SIG_DFL
 
 
+def _block_for_fork() -> None:
+    """Hold back the signals, as a child loses those that arrive before it has its handlers."""
+    _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, {number for one in _replaced for number in one})
+
+
+def _unblock() -> None:
+    signal.pthread_sigmask(signal.SIG_SETMASK, _forking.mask)
+
+
+def _restore_in_child() -> None:
+    """Give a forked child the handlers that it would have without a run."""
+    while _replaced:
+        for number, (own, previous) in _replaced.pop().items():
+            if signal.getsignal(number) == own:
+                signal.signal(number, previous)
+    _unblock()
+
+
+os.register_at_fork(before=_block_for_fork, after_in_parent=_unblock, after_in_child=_restore_in_child)
+
+
 class StopSignals:
     """Records the `stop_signals`, so that the run can stop in an orderly way. Use it as a context manager.
 
     A second SIGTERM at least `MIN_REPEAT_S` after the first has its usual effect, and ends the process at once. Signal
     handlers that were not set from Python stay in place, as they could not be restored. Outside the main thread Python
-    cannot handle signals, and none is recorded.
+    cannot handle signals, and none is recorded. Forked children get the earlier handlers back.
 
     At the end, the program's own handler of each recorded signal is called once. If there is none,
     `exit_after_signal` ends the process later.
@@ -125,11 +149,14 @@ class StopSignals:
                 if previous is not None:
                     self._previous[number] = previous
                     signal.signal(number, self._handle)
+            _replaced.append({number: (self._handle, previous) for number, previous in self._previous.items()})
         return self
 
     def __exit__(self, *error: object) -> None:
         for number, previous in self._previous.items():
             signal.signal(number, signal.SIG_IGN if self._ignore_afterwards else previous)
+        if threading.current_thread() is threading.main_thread():
+            del _replaced[-1:]
         received = self._shared or self._own()
         if received and not any(one.is_handled for one in received) and not self._ignore_afterwards:
             out = None if self._out is None else Path(self._out).absolute()

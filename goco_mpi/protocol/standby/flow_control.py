@@ -2,8 +2,8 @@
 
 The program of a late rank needs each total, agreed value and result that it has missed, so the others keep these.
 The ranks divide their calls into *windows* by the sizes of the results, which are the same on all ranks. Each rank
-reports when it begins a window. It only does so after all ranks have begun the previous one, and therefore keeps at most
-two windows. All ranks wait before the same call, so that no sum lacks the pieces of a waiting rank.
+reports when it begins a window. It only does so after all ranks have begun the previous one, and therefore keeps at
+most two windows. All ranks wait before the same call, so that no sum lacks the pieces of a waiting rank.
 """
 
 from __future__ import annotations

@@ -210,7 +210,8 @@ def _simulate_all(members: Sequence[Member], out: Path, jobs: int, ended: Ended,
 
 def _start_worker() -> None:
     """Ignore Ctrl-C, which the parent process handles, and exit as soon as the parent has ended."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    previous = signal.signal(signal.SIGINT, lambda number, frame: None)  # unlike SIG_IGN, no program inherits this
+    os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGINT, previous))
     parent = multiprocessing.parent_process()
     assert parent is not None
     sentinel = parent.sentinel
