@@ -6,10 +6,11 @@ import argparse
 import math
 from typing import TYPE_CHECKING, NamedTuple
 
+from goco_mpi.config.size_limits import check_ranks
 from goco_mpi.core.placement import Placement
 from goco_mpi.core.survival_odds import loss_probability, tolerated_failures
 from goco_mpi.data.tasks import notify
-from goco_mpi.errors import InputError, check_range
+from goco_mpi.errors import InputError
 from goco_mpi.linear.useful_nodes import GAIN_OF_LARGE_NODE, useful_cores, useful_nodes
 from goco_mpi.mpi import launcher
 from goco_mpi.pieces.ranks import Ranks
@@ -38,7 +39,7 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.config.notices import notices
     from goco_mpi.config.reading import default_method_of, read_config
 
-    check_range("--ranks", options.ranks, 1, 2**31)
+    check_ranks("--ranks", options.ranks)
     launcher.limit_threads(launcher.inspect())
     given = read_config(options.experiment, options.set)
     layout = lay_out(given, options.ranks)

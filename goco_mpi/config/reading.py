@@ -39,8 +39,10 @@ from goco_mpi.config.schema import (
     builtin,
     replace,
 )
+from goco_mpi.config.size_limits import MAX_NESTING, check_nesting, check_shard_limit, too_deep
 from goco_mpi.config.store_manifest import is_store, read_manifest
 from goco_mpi.config.switches import FIRST_EDITION, EditionSwitches
+from goco_mpi.config.toml_text import parse_toml
 from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.core.methods.allreduce import AllreduceOptions
 from goco_mpi.core.methods.goco import GocoOptions
@@ -125,8 +127,7 @@ def read_toml(path: Path, what: str) -> dict[str, Any]:
         If the file is missing or not TOML.
     """
     try:
-        with path.open("rb") as file:
-            return tomllib.load(file)
+        return parse_toml(path.read_bytes().decode(), f"The {what} file {str(path)!r}")
     except OSError as error:
         advice = f" {_write_one(path)}" * (what == "experiment" and isinstance(error, IsADirectoryError))
         raise InputError(f"The {what} file {str(path)!r} cannot be read: {error.strerror}.{advice}") from None
@@ -144,7 +145,7 @@ def recorded_config(tables: Mapping[str, Any]) -> RunConfig:
     keys = tables.get("data", {})
     if tables.get("path", {}).get("penalty"):
         tables = {**tables, "path": {"rules": 1, **tables["path"]}}
-    return parse_config({**tables, "data": {**keys, "table_rules": recorded_rules(keys)}})
+    return _parsed({**tables, "data": {**keys, "table_rules": recorded_rules(keys)}})
 
 
 def parse_config(raw: dict[str, Any]) -> RunConfig:
@@ -160,6 +161,14 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
     >>> parse_config({"rounds": 5, "method": {"kind": "dgd"}}).placement.kind
     'uncoded'
     """
+    check_nesting("The experiment", raw)
+    config = _parsed(raw)
+    check_shard_limit(config.data.n_shards)
+    return config
+
+
+def _parsed(raw: dict[str, Any]) -> RunConfig:
+    """Do `parse_config` without the limits on sizes, which earlier releases did not have."""
     raw = builtin(with_matrix(raw))
     options = options_class(raw)
     refuse_unknown_keys(raw, [options])
@@ -205,7 +214,7 @@ def parse_override(override: str) -> tuple[str, Any]:
     if not separator or not key.strip():
         raise InputError(f"--set takes key=value, such as method.kind=dgd. Got {override!r}.")
     try:
-        return key.strip(), tomllib.loads(f"value = {text}")["value"]
+        return key.strip(), parse_toml(f"value = {text}", f"--set {key.strip()[:60]}")["value"]
     except tomllib.TOMLDecodeError:
         return key.strip(), text.strip()
 
@@ -309,6 +318,8 @@ def put(raw: dict[str, Any], key: str, value: Any, where: str) -> None:
     {'rounds': 5, 'method': {'kind': 'dgd'}}
     """
     *tables, last = key.split(".")
+    if len(tables) >= MAX_NESTING:
+        raise too_deep(where[:60])
     for table in tables:
         inner = raw.setdefault(table, {})
         if not isinstance(inner, dict):

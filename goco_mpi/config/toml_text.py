@@ -1,8 +1,39 @@
-"""Write keys and values as TOML. The standard library only reads it."""
+"""Read TOML of a limited depth, and write keys and values as TOML, which the standard library cannot."""
 
 from __future__ import annotations
 
 import json
+import re
+import tomllib
+from typing import Any
+
+from goco_mpi.config.size_limits import MAX_NESTING, check_nesting, too_deep
+
+_TEXT_OR_COMMENT = re.compile(
+    r'"""(?:[^"\\]++|\\.|"(?!""))*+"{0,5}|"(?:[^"\\\n]++|\\.)*+"?'
+    r"|'''(?:[^']++|'(?!''))*+'{0,5}|'[^'\n]*+'?|#[^\n]*+",
+    re.DOTALL,
+)
+_LONG_KEY = re.compile(rf"(?:\.[\w \t-]++){{{MAX_NESTING}}}")
+
+
+def parse_toml(text: str, subject: str) -> dict[str, Any]:
+    """Return the tables of a text. ``subject`` begins an error.
+
+    Raises
+    ------
+    InputError
+        If it is nested too deeply.
+    tomllib.TOMLDecodeError
+    """
+    if _LONG_KEY.search(_TEXT_OR_COMMENT.sub("_", text)):  # tomllib needs the square of its parts in time and memory
+        raise too_deep(subject)
+    try:
+        tables = tomllib.loads(text)
+    except RecursionError:
+        raise too_deep(subject) from None
+    check_nesting(subject, tables)
+    return tables
 
 
 def inline(value: object) -> str:

@@ -24,6 +24,7 @@ from goco_mpi.config.layout import (
 )
 from goco_mpi.config.penalty_search import with_one_fit
 from goco_mpi.config.schema import RunConfig
+from goco_mpi.config.size_limits import check_ranks
 from goco_mpi.core import encoding, metrics
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.goco import age_grows
@@ -85,6 +86,7 @@ class Simulation:
     def __init__(self, config: RunConfig, n_workers: int) -> None:
         if config.path.penalty is not None:
             raise InputError("path.penalty needs goco run: a simulation chooses no penalty. Leave out [path].")
+        check_ranks("--ranks", n_workers)
         self.layout = lay_out(with_rates(with_one_fit(config), has_time=False), n_workers)
         self.config = config = self.layout.config
         self.problem = _own_problem(self.layout) if config.model.is_own else load_problem(config)

@@ -22,6 +22,7 @@ from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.parsed_source import CellError
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, texts
+from goco_mpi.data.tables.cell_sizes import check_cells
 from goco_mpi.data.tables.columns import Column, Names, Plan, listed
 from goco_mpi.data.tables.encoding import Encoding, unseen_notice
 from goco_mpi.data.tables.evidence import Findings
@@ -143,6 +144,7 @@ def features_of_array(rows: Any, encoding: Encoding) -> Any:
     with as_input_error("X cannot be read"):
         for column, values in zip(encoding.columns, array.T, strict=True):
             table[column.name] = found = _of_values(values)
+            check_cells("X", column.name, found)
             if column.words and cells.typed_kind(found.type) in ("number", "boolean") and found.null_count < len(found):
                 table[column.name] = _as_categories(found, column, encoding, rule)
     return _features(table, encoding)
@@ -212,6 +214,7 @@ def _columns(frame: Any, wanted: Sequence[str] | None, rules: int = TABLE_RULES)
     for name, place in zip(wanted, names.places(wanted), strict=True):
         with as_input_error(f"X: column {name!r} cannot be read"):
             values = _array(frame[labels[place]])
+            check_cells("X", name, values)
             table[name] = (
                 as_printed(values, _metadata(frame, place)) if TableSwitches(rules).reads_as_printed else values
             )

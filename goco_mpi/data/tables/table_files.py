@@ -11,6 +11,7 @@ import pyarrow as pa
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.block_files import Block, BlockFiles
 from goco_mpi.data.tables.arrays import texts
+from goco_mpi.data.tables.cell_sizes import check_cells
 from goco_mpi.data.tables.columns import Names, folded, listed
 from goco_mpi.errors import InputError
 
@@ -84,6 +85,8 @@ class TableFiles(BlockFiles):
         places = dict(zip(wanted, names.places(wanted), strict=True))
         stored = {place: wanted[name] for name, place in places.items() if place < n_stored}
         n_rows, columns = self.stored_columns(block, content, stored or {0: False})
+        for place, column in zip(stored, columns, strict=False):
+            check_cells(names.subject, names.all[place], column)
         found, constants = dict(zip(stored, columns, strict=False)), dict(self.files[block.file].constants)
         return {
             name: found[place] if place in found else pa.repeat(texts([constants[names.all[place]]])[0], n_rows)

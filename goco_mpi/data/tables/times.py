@@ -24,6 +24,8 @@ from goco_mpi.data.tables.time_zones import ZONE, in_utc
 
 MIN_ARRAY_WORDS = 64
 """Fewer words are read faster one by one."""
+MAX_DATE_BYTES = 1000
+"""Longer words are not tried one by one, as the error for each form would copy them."""
 
 _SECONDS = re.compile(r"(:\d\d:\d\d)(?![:\d])(?:(\.\d{1,6})\d*)?")
 _DURATION = re.compile(r"(?=.)(?:(-?\d+) days?,? ?\+?)?(?:(\d+):(\d\d):(\d\d(?:\.\d+)?))?")
@@ -80,6 +82,7 @@ def read_dates(words: Any, form: str, first_year: int = FIRST_YEAR, any_time: bo
         if any_time and (day := day_of(own_form)) and len(rows := np.flatnonzero(np.isnan(values) & is_own)):
             values[rows] = _days_with_any_time(take(words, rows), day, first_year)
     rows = np.flatnonzero(np.isnan(values) & (is_iso | (form != ISO)))
+    rows = rows[to_numpy(pc.binary_length(words), np.int64)[rows] <= MAX_DATE_BYTES] if len(rows) else rows
     for row, word in zip(rows, take(words, rows).to_pylist(), strict=True):
         with contextlib.suppress(ValueError, OverflowError):
             if by_iso[row]:

@@ -19,11 +19,13 @@ from goco_mpi.config.layout import lay_out
 from goco_mpi.config.penalty_search import with_one_fit
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig, to_dict
+from goco_mpi.config.size_limits import MAX_SIMULATED_RANKS
 from goco_mpi.core import survival_odds
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.goco import momentum_of
 from goco_mpi.core.methods.options import schedule_keys
+from goco_mpi.data.partition import check_shards
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError, check_range
 from goco_mpi.linear.remaining_error import constant_loss
@@ -78,7 +80,7 @@ class Planner:
         gap: float = 0.01,
         progress: Callable[[str], None] = lambda candidate: None,
     ) -> None:
-        check_range("--ranks", n_workers, 2, 2**31, "A plan is for several ranks.")
+        check_range("--ranks", n_workers, 2, MAX_SIMULATED_RANKS, "A plan is for several ranks.")
         if not 0.0 < gap < 1.0:
             raise InputError(f"--gap must be above 0 and below 1. Got {gap:g}. It is a fraction of the initial error.")
         if config.model.is_own:
@@ -91,6 +93,7 @@ class Planner:
         self._gap = gap
         self._progress = progress
         self._problem = load_problem(config)
+        check_shards(config.data.shards or n_workers, self._problem.n_rows)
         self._measured = cost is not None
         self._cost = cost or cost_model(config, self._rows_each)
         optimum = self._problem.optimum()
