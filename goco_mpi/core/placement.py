@@ -131,26 +131,28 @@ def pairwise_balanced(n_workers: int, n_shards: int, replication: int | NDArray[
     copies = np.broadcast_to(np.asarray(replication, dtype=np.int64), (n_shards,))
     for d in np.unique(copies):
         _check_replication(int(d), n_workers)
-    holds = np.zeros((n_shards, n_workers), dtype=bool)
-    load = np.zeros(n_workers, dtype=np.int64)
-    # The shards of each worker as a row of indices, padded with the index of a shard that does not exist. Counting
-    # common shards is then one lookup and not a product with the whole matrix.
-    padded = np.full((n_workers, -(-int(copies.sum()) // n_workers) + 1), n_shards, dtype=np.int64)
-    for shard in rng.permutation(n_shards):
-        shared = np.zeros(n_shards + 1, dtype=np.int64)
-        for _ in range(copies[shard]):
-            # Choose the smallest load first, then the smallest overlap with shards that share a holder already, then at
-            # random.
-            eligible = ~holds[shard]
-            candidates = np.flatnonzero(eligible & (load == load[eligible].min()))
-            overlap = shared[padded[candidates]].sum(axis=1)
-            worker = rng.choice(candidates[overlap == overlap.min()])
-            met = padded[worker, : load[worker]]
-            shared[met] += 1
-            padded[worker, load[worker]] = shard
-            load[worker] += 1
-            holds[shard, worker] = True
-    return Placement(np.ascontiguousarray(holds.T))
+    # Each copy goes to a worker with the smallest load, then with the fewest shards in common with the holders so far,
+    # and then at random. The workers take one copy each in every pass, so that no load needs to be counted.
+    held, most_load = np.zeros((n_workers, n_shards), dtype=bool), int(copies.sum()) // n_workers + 1
+    common = np.zeros((n_workers, n_workers if copies.max() > 1 else 0), np.min_scalar_type(most_load))
+    taken, n_taken, ineligible = np.zeros(n_workers, np.int64), 0, 1 << 40
+    for shard, n_copies in zip((order := rng.permutation(n_shards)).tolist(), copies[order].tolist(), strict=True):
+        holders: list[int] = []
+        overlap = np.zeros(n_workers, np.int64)
+        for _ in range(n_copies):
+            if holders:
+                overlap += common[holders[-1]]
+                overlap[holders[-1]] = ineligible
+            cost = taken + overlap
+            (candidates,) = (cost == cost[cost.argmin()]).nonzero()
+            holders.append(worker := int(candidates[rng.integers(len(candidates)) if len(candidates) > 1 else 0]))
+            held[worker, shard], taken[worker], n_taken = True, ineligible, n_taken + 1
+            if n_taken % n_workers == 0:
+                taken.fill(0)
+        if n_copies > 1:
+            ranks = np.array(holders)
+            common[ranks[:, None], ranks] += 1
+    return Placement(held)
 
 
 def spread_over_nodes(placement: Placement, nodes: NDArray[np.int64], seed: int) -> Placement:
