@@ -364,7 +364,9 @@ def _check_out_given(config: RunConfig, out: str | Path | None, resume: bool) ->
 
 def _table(name: str, value: str | Mapping[str, Any]) -> dict[str, Any]:
     from goco_mpi.config.schema import builtin
+    from goco_mpi.config.size_limits import check_nesting
 
+    check_nesting(name, value)
     if isinstance(builtin(value), str):
         return {"kind": value}
     if name == "topology" and (hasattr(value, "shape") or hasattr(value, "edges")):

@@ -13,6 +13,7 @@ from sklearn.utils.validation import validate_data
 
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig, builtin
+from goco_mpi.config.size_limits import check_nesting
 from goco_mpi.config.switches import TABLE_RULES
 from goco_mpi.core.placement import of_pieces
 from goco_mpi.data.first_look import skipping_unlabelled
@@ -182,6 +183,7 @@ def learn_encoding(model: Any, ranks: Ranks, features: Any, rules: int) -> None:
 
 def derived_keys(model: Any, source: Mapping[str, Any] | None = None) -> dict[str, Any]:
     """Return the parameters ``bins`` and ``pairs`` of a model as keys of ``[data]``, beside those of a source."""
+    check_nesting("bins and pairs", [getattr(model, key, None) for key in ("bins", "pairs")])
     given = {key: builtin(getattr(model, key, None)) for key in ("bins", "pairs")}
     found = {key: value for key, value in given.items() if value not in (None, [], {})}
     for key in found.keys() & (source or {}):
