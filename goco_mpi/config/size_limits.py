@@ -20,26 +20,22 @@ MAX_NAME_LENGTH = 4096
 """Characters in the name of a column or a class. An array of names takes the size of its longest one for each."""
 
 
-class LimitError(InputError):
-    """An input beyond one of these limits. Unlike another invalid member, it ends a whole sweep."""
-
-
 def check_shard_limit(n_shards: int) -> None:
-    """Raise a `LimitError` for too many shards."""
+    """Raise an `InputError` for too many shards."""
     if n_shards > MAX_SHARDS:
-        raise LimitError(
+        raise InputError(
             f"data.shards must be at most {MAX_SHARDS}. Got {n_shards}. A few shards for each rank are enough."
         )
 
 
 def check_ranks(name: str, n_ranks: int) -> None:
-    """Raise a `LimitError` unless one process can lay out so many ranks. ``name`` is the user's option."""
+    """Raise an `InputError` unless one process can lay out so many ranks. ``name`` is the user's option."""
     if not 1 <= n_ranks <= MAX_SIMULATED_RANKS:
-        raise LimitError(f"{name} must be between 1 and {MAX_SIMULATED_RANKS}. Got {n_ranks}.")
+        raise InputError(f"{name} must be between 1 and {MAX_SIMULATED_RANKS}. Got {n_ranks}.")
 
 
 def check_nesting(subject: str, value: object) -> None:
-    """Raise a `LimitError` if tables and lists are nested too deeply, or contain themselves."""
+    """Raise an `InputError` if tables and lists are nested too deeply, or contain themselves."""
     level = {id(value): value}
     for _ in range(MAX_NESTING + 1):
         containers = [one for one in level.values() if isinstance(one, _CONTAINERS)]
@@ -50,9 +46,9 @@ def check_nesting(subject: str, value: object) -> None:
     raise too_deep(subject)
 
 
-def too_deep(subject: str) -> LimitError:
+def too_deep(subject: str) -> InputError:
     """Return the error for tables and lists that are nested too deeply."""
-    return LimitError(
+    return InputError(
         f"{subject} must have at most {MAX_NESTING} levels of tables and lists. It has more. Remove some."
     )
 

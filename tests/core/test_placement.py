@@ -5,6 +5,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.core import placement
 from goco_mpi.core.placement import Placement
 from goco_mpi.errors import InputError
@@ -231,3 +232,17 @@ def test_copies_are_spread_over_equal_nodes_and_keep_their_numbers(n_nodes, per_
     np.testing.assert_array_equal(after.load, before.load)
     assert [len(set(nodes[holders])) for holders in after.held.T] == [2] * after.n_shards
     assert after.held.sum() == before.held.sum()
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_pairwise_balanced_places_as_stored_runs_expect(seed: int) -> None:
+    sizes = np.random.default_rng(seed)
+    n_workers, n_shards = int(sizes.integers(1, 12)), int(sizes.integers(1, 40))
+    copies = sizes.integers(1, n_workers + 1, n_shards)
+    held, rng = np.zeros((n_workers, n_shards), np.int64), stream(seed, Purpose.PLACEMENT)
+    for shard in rng.permutation(n_shards):
+        for _ in range(copies[shard]):
+            load, overlap = held.sum(axis=1), held @ (held.T @ held[:, shard])
+            ranking = {worker: (load[worker], overlap[worker]) for worker in np.flatnonzero(held[:, shard] == 0)}
+            held[rng.choice([worker for worker, key in ranking.items() if key == min(ranking.values())]), shard] = 1
+    np.testing.assert_array_equal(placement.pairwise_balanced(n_workers, n_shards, copies, seed).held, held)
