@@ -21,11 +21,11 @@ def run(options: argparse.Namespace) -> int:
     if options.jobs is not None:
         check_range("--jobs", options.jobs, 1, 2**15)
         jobs = options.jobs
-    sweep = read_sweep(options.sweep)
-    out = options.out or default_directory(options.sweep, sweep)
+    sweep = read_sweep(options.sweep, options.member)
+    out = options.out or default_directory(options.sweep, sweep if options.member is None else None)
     sweep = as_stored(sweep, out)
     if options.member is not None:
-        print(write_member(sweep, out, options.member))
+        print(write_member(sweep.members[0], out, options.member))
         return 0
 
     def report(line: str) -> None:

@@ -128,7 +128,7 @@ def test_an_own_program_has_its_nodes_and_their_cores(open_site):
     (site.place / "my fit.py").write_text(
         "import os, sys\nfrom mpi4py import MPI\n"
         "own = os.uname().nodename, len(os.sched_getaffinity(0)), os.environ['OMP_NUM_THREADS']\n"
-        "print(f\"{sys.argv[1:]} {MPI.COMM_WORLD.allgather(own)}\")\n"
+        'print(f"{sys.argv[1:]} {MPI.COMM_WORLD.allgather(own)}")\n'
     )
     site.add_to_prologue(*FOR_OTHER_PROGRAMS, "export SLURM_MPI_TYPE=pmi2")
     job = site.slurm.submit("--nodes=3", "own_program.sh", "my fit.py", "a b", cwd=site.place)

@@ -441,10 +441,9 @@ def test_an_unknown_launcher_is_named(tmp_path: Path) -> None:
         run_sweep(sweep, tmp_path / "out", 1, ["no-such-launcher"])
 
 
-@pytest.mark.medium
 def test_an_unwritable_table_is_an_error(tmp_path: Path) -> None:
     out = tmp_path / "out"
     (out / "runs").mkdir(parents=True)
     (out / "results.csv").mkdir()
-    with pytest.raises(RunError, match=r"results.csv.*--out"):
+    with pytest.raises(InputError, match=r"results.csv.*--out"):
         run(sweep_of(tmp_path, "[base]\n" + BASE), out)

@@ -10,25 +10,30 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from goco_mpi.simulate.sweeps.sweep_file import RESULTS, Member, Sweep
+from goco_mpi.errors import InputError
+from goco_mpi.simulate.sweeps.sweep_file import RESULTS, Member, Sweep, read_sweep
 
 
-def default_directory(file: str, sweep: Sweep) -> Path:
+def default_directory(file: str, sweep: Sweep | None = None) -> Path:
     """Return the directory for the results of a sweep file, for all commands.
 
     It is named like the file; for ``DIR/sweep.toml`` like ``DIR``. Version 0.1.0 had other defaults for some files.
-    Such a directory is used if it has runs of this sweep, and the usual one does not exist.
+    Such a directory is used if it has runs of this sweep, and the usual one does not exist. Only that check reads
+    the file, unless the whole ``sweep`` is given.
     """
     given, resolved = Path(os.path.abspath(file)), Path(file).resolve()  # noqa: PTH100, keeps the name of a link
     is_here = given.parent.resolve() == Path.cwd()
     usual = Path("runs", given.stem if is_here else _name(given))
     if not os.path.lexists(usual):
         for earlier in (Path("runs", _name(resolved)), Path("runs", given.stem)):
-            if any(_stored_identity(earlier, member) for member in sweep.members):
+            members = (sweep or read_sweep(file)).members if os.path.lexists(earlier / "runs") else ()
+            if any(_stored_identity(earlier, member) for member in members):
                 return earlier
     return usual
 
@@ -54,6 +59,16 @@ def is_sweep(path: Path) -> bool:
     """Return whether a directory is that of a sweep, also before its first run has begun."""
     has_members = any((path / "experiments").glob(f"{'[0-9a-f]' * 16}.toml"))
     return (path / RESULTS).exists() or (path / "runs").is_dir() or has_members
+
+
+def check_replaceable(path: Path, kind: str, is_own: Callable[[Path], bool]) -> None:
+    """Raise an `InputError` if something is at a path that is not a file of this ``kind`` from a sweep."""
+    if not os.path.lexists(path):
+        return
+    with contextlib.suppress(OSError, InputError, TypeError, AttributeError):  # foreign content may have any form
+        if path.is_file() and not path.is_symlink() and (not path.stat().st_size or is_own(path)):
+            return
+    raise InputError(f"{str(path)!r} exists, and is not the {kind} of a sweep. Move it, or choose another --out.")
 
 
 def run_directory(out: Path, member: Member, n_ranks: int | None = None) -> Path:

@@ -22,8 +22,9 @@
 from __future__ import annotations
 
 import copy
-import itertools
 import json
+import math
+from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -43,6 +44,7 @@ from goco_mpi.config.reading import (
 )
 from goco_mpi.config.scaling import SCALINGS, scaled
 from goco_mpi.config.schema import RunConfig
+from goco_mpi.config.size_limits import MAX_MEMBERS, check_ranks, check_shard_limit
 from goco_mpi.core.methods import is_outside_method, method_class, method_kinds
 from goco_mpi.errors import InputError, check_one_of, check_range
 from goco_mpi.simulate.sweeps.sweep_identity import identities
@@ -57,6 +59,7 @@ DONE, FAILED, MISSING = "done", "failed", "missing"
 """Values of the column ``status``."""
 RANKS = "ranks"
 """The only key of a grid or a variant that is not a key of the experiment file."""
+DEFAULT_RANKS = 8
 
 
 @dataclass(frozen=True)
@@ -115,15 +118,15 @@ class Sweep:
     scaling: str | None = None
 
 
-def read_sweep(path: str | Path) -> Sweep:
-    """Read a sweep file.
+def read_sweep(path: str | Path, only: int | None = None) -> Sweep:
+    """Read a sweep file; with ``only`` just the member of that number.
 
     A member with an invalid experiment is included, with the error.
 
     Raises
     ------
     InputError
-        If the file cannot be read, or has unknown keys or wrong values.
+        If the file cannot be read, or has unknown keys, wrong values or too many members.
     """
     path = Path(path)
     raw = read_toml(path, "sweep")
@@ -144,14 +147,47 @@ def read_sweep(path: str | Path) -> Sweep:
     for name, changes in variants:
         for key in changes.keys() & grid.keys():
             raise InputError(f"A key may change by variant or by grid. {key} does both, in variant {name!r}.")
-    members = [
-        _member(base, name, changes, dict(zip(grid, values, strict=True)), mode, scaling, path.parent)
-        for name, changes in variants
-        for values in itertools.product(*grid.values())
-    ]
     if scaling and not any(RANKS in changes for _, changes in [*variants, ("", grid)]):
         raise InputError("scaling needs the numbers of ranks, such as grid.ranks = [1, 2, 4]. Got none.")
+    n_points = math.prod(map(len, grid.values()))
+    _check_count(n_members := len(variants) * n_points)
+    if only is not None:
+        check_range("--member", only, 0, n_members - 1, "Members count from 0, in the order of the table.")
+    _check_sizes(flat(base), variants, grid)
+    members = [
+        _member(base, *variants[number // n_points], _point(grid, number % n_points), mode, scaling, path.parent)
+        for number in (range(n_members) if only is None else [only])
+    ]
     return Sweep(mode, tuple(grid), tuple(members), scaling)
+
+
+def _check_count(n_members: int) -> None:
+    if n_members > MAX_MEMBERS:
+        count = n_members if n_members < 10**18 else "far more"
+        raise InputError(f"A sweep must have at most {MAX_MEMBERS} members. Got {count}. Shorten the lists of [grid].")
+
+
+def _check_sizes(base: dict[str, Any], variants: list[tuple[str, dict[str, Any]]], grid: dict[str, list[Any]]) -> None:
+    """Check the ranks and the shards of all members, without building them."""
+
+    def values(key: str, default: int) -> list[Any]:
+        return grid.get(key) or [changes.get(key, base.get(key, default)) for _, changes in variants]
+
+    for n_ranks in values(RANKS, DEFAULT_RANKS):
+        if not isinstance(n_ranks, int) or isinstance(n_ranks, bool):
+            raise InputError(f"ranks must be a whole number. Got {n_ranks!r}.")
+        check_ranks(RANKS, n_ranks)
+    for n_shards in values("data.shards", 1):
+        if isinstance(n_shards, int):
+            check_shard_limit(n_shards)
+
+
+def _point(grid: dict[str, list[Any]], number: int) -> dict[str, Any]:
+    """Return one combination of the values of a grid. The last key changes fastest."""
+    places = {}
+    for key in reversed(grid):
+        number, places[key] = divmod(number, len(grid[key]))
+    return {key: values[places[key]] for key, values in grid.items()}
 
 
 def text(value: Any) -> str:
@@ -182,6 +218,7 @@ def _variants(tables: Any, base: dict[str, Any]) -> list[tuple[str, dict[str, An
     """Return the name and the changed keys of every variant, or one empty variant if there are none."""
     if not isinstance(tables, list) or not all(isinstance(table, dict) for table in tables):
         raise InputError("variant must be a list of tables: write [[variant]].")
+    _check_count(len(tables))
     variants = []
     for number, table in enumerate(tables, 1):
         name = table.get("name")
@@ -190,9 +227,8 @@ def _variants(tables: Any, base: dict[str, Any]) -> list[tuple[str, dict[str, An
         changes = flat({key: value for key, value in table.items() if key != "name"})
         _check_known(changes, f"variant {name!r}", base)
         variants.append((name, changes))
-    names = [name for name, _ in variants]
-    for name in names:
-        if names.count(name) > 1:
+    for name, count in Counter(name for name, _ in variants).items():
+        if count > 1:
             raise InputError(f"Every [[variant]] must have a name of its own. {name!r} is there twice.")
     return variants or [("", {})]
 
@@ -229,10 +265,7 @@ def _member(
     directory: Path,
 ) -> Member:
     raw, changed = copy.deepcopy(base), {**changes, **settings}
-    workers = changed.pop(RANKS, raw.pop(RANKS, 8))
-    if not isinstance(workers, int) or isinstance(workers, bool):
-        raise InputError(f"ranks must be a whole number. Got {workers!r}.")
-    check_range("ranks", workers, 1, 2**31)
+    workers = changed.pop(RANKS, raw.pop(RANKS, DEFAULT_RANKS))
     try:
         change_keys(raw, changed)
         resolve_paths(raw, directory)

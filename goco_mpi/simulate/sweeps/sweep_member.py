@@ -5,19 +5,22 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+from goco_mpi.config.reading import read_toml, recorded_config
 from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.config.toml_text import inline
-from goco_mpi.errors import InputError, RunError, check_range
+from goco_mpi.errors import InputError, RunError
 from goco_mpi.record.atomic_files import atomic_file
-from goco_mpi.simulate.sweeps.sweep_file import Member, Sweep
+from goco_mpi.simulate.sweeps.sweep_directory import check_replaceable
+from goco_mpi.simulate.sweeps.sweep_file import Member
+from goco_mpi.simulate.sweeps.sweep_identity import identities
 
 
-def write_member(sweep: Sweep, out: Path, number: int) -> str:
+def write_member(member: Member, out: Path, number: int) -> str:
     """Write the experiment file of one member, and return the name of its run directory.
 
     Parameters
     ----------
-    sweep : Sweep
+    member : Member
     out : Path
         Directory of the sweep. The experiment file is ``out/experiments/NAME.toml``, the run directory must be
         ``out/runs/NAME``.
@@ -27,12 +30,10 @@ def write_member(sweep: Sweep, out: Path, number: int) -> str:
     Raises
     ------
     InputError
-        If there is no such member, or its experiment is invalid.
+        If its experiment is invalid, or a foreign file is in the way.
     RunError
         If the experiment cannot be written.
     """
-    check_range("--member", number, 0, len(sweep.members) - 1, "Members count from 0, in the order of the table.")
-    member = sweep.members[number]
     if member.config is None:
         raise InputError(f"Member {number} ({member.label}) is invalid: {member.config_error}")
     write_experiment(out, member)
@@ -44,17 +45,34 @@ def write_experiment(out: Path, member: Member) -> Path:
 
     Raises
     ------
+    InputError
+        If a foreign file is in the way.
     RunError
         If it cannot be written.
     """
     assert member.config is not None
-    path = out / "experiments" / f"{member.identity}.toml"
+    path = checked_experiment_path(out, member)
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         with atomic_file(path) as file:
             file.write(to_toml(member.config).encode())
     except OSError as error:
         raise RunError(f"{str(path)!r} cannot be written: {error.strerror}. Choose another --out.") from None
+    return path
+
+
+def checked_experiment_path(out: Path, member: Member) -> Path:
+    """Return the path of a member's experiment file, or raise an `InputError` if a foreign or edited file is there."""
+
+    def is_own(path: Path) -> bool:
+        assert member.config is not None
+        if (text := path.read_bytes()) == to_toml(member.config).encode():
+            return True
+        tables = read_toml(path, "experiment")  # an earlier release may have written other keys
+        is_unedited = text == _as_toml(tables).encode()
+        return is_unedited and member.identity in identities(recorded_config(tables), member.workers, "mpi")
+
+    check_replaceable(path := out / "experiments" / f"{member.identity}.toml", "experiment file", is_own)
     return path
 
 
@@ -67,7 +85,10 @@ def to_toml(config: RunConfig) -> str:
     >>> to_toml(parse_config({"rounds": 5})).splitlines()[:4]
     ['seed = 0', 'rounds = 5', 'edition = 1', '[data]']
     """
+    return _as_toml(to_dict(config))
 
+
+def _as_toml(tables: dict[str, Any]) -> str:
     def lines(given: dict[str, Any], prefix: str) -> list[str]:
         table = {key if key.isascii() and key.isidentifier() else inline(key): value for key, value in given.items()}
         inner = {key: value for key, value in table.items() if isinstance(value, dict)}
@@ -76,4 +97,4 @@ def to_toml(config: RunConfig) -> str:
             own += [f"[{prefix}{key}]", *lines(value, f"{prefix}{key}.")]
         return own
 
-    return "\n".join(lines(to_dict(config), "")) + "\n"
+    return "\n".join(lines(tables, "")) + "\n"

@@ -1,20 +1,24 @@
 """Run the members of a sweep, and collect their histories in one table (``goco sweep``).
 
-An interrupted sweep can be continued: members with a complete run directory are not run again.
+An interrupted sweep can be continued: members with a complete run directory are not run again, and those on MPI
+resume from their checkpoints.
 """
 
 from __future__ import annotations
 
+import contextlib
 import csv
 import io
 import multiprocessing
 import os
+import re
 import signal
 import subprocess
 import sys
 import threading
+from collections import Counter
 from collections.abc import Callable, Sequence
-from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
+from concurrent.futures import Future, ProcessPoolExecutor, as_completed
 from concurrent.futures.process import BrokenProcessPool
 from multiprocessing import connection
 from pathlib import Path
@@ -23,6 +27,7 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.errors import GocoError, InputError, RunError, advice_for
+from goco_mpi.record import checkpoint_files
 from goco_mpi.record.atomic_files import atomic_file
 from goco_mpi.record.endings import ASKED_TO_STOP
 from goco_mpi.record.outcome import Outcome
@@ -31,13 +36,14 @@ from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run, write_ru
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 from goco_mpi.simulate.sweeps.same_models import check_same_models
-from goco_mpi.simulate.sweeps.sweep_directory import run_directory, scaling_sizes
+from goco_mpi.simulate.sweeps.sweep_directory import check_replaceable, run_directory, scaling_sizes
 from goco_mpi.simulate.sweeps.sweep_file import DONE, FAILED, MISSING, OWN_COLUMNS, RESULTS, Member, Sweep, text
-from goco_mpi.simulate.sweeps.sweep_member import write_experiment
+from goco_mpi.simulate.sweeps.sweep_member import checked_experiment_path, write_experiment
 from goco_mpi.simulate.thread_limit import limited_threads
 
 MPIEXEC_EXIT_S = 20.0
 """Time that an interrupted mpiexec has to end its ranks."""
+_HEADER = re.compile(f"member,variant,(.*,)?ranks,seed,run,status,reason,{','.join(HISTORY)}\r?\n".encode())
 
 Ended = Callable[[Member, str], None]
 """(member, error message or empty) -> None, called when a member has ended"""
@@ -67,7 +73,8 @@ def run_sweep(
     Raises
     ------
     InputError
-        If ``out`` is not the directory of a sweep, or has runs of a user's model with other data.
+        If ``out`` is not the directory of a sweep, has a foreign file in the place of one of the sweep, or has runs of
+        a user's model with other data.
     RunError
         If a process of the sweep was killed, a signal has stopped a member, or the table cannot be written.
     """
@@ -75,10 +82,7 @@ def run_sweep(
         raise InputError(f"--out {str(out)!r} is not the directory of a sweep: it has no runs/. Choose another --out.")
     if scaling_sizes(out, sweep):
         raise InputError(f"{str(out)!r} has the runs of a scaling study. Add --collect, or choose another --out.")
-    try:
-        (out / "runs").mkdir(parents=True, exist_ok=True)
-    except OSError as error:
-        raise InputError(f"--out {str(out)!r} cannot be written: {error.strerror}. Choose another.") from None
+    _check_table(out / RESULTS)
     pending: dict[str, Member] = {}
     finished = []
     for member in sweep.members:
@@ -87,15 +91,22 @@ def run_sweep(
         elif member.config is not None:
             pending.setdefault(member.identity, member)
     check_same_models(finished)
-    n_members = len(sweep.members)
-    n_ended = n_members - sum(member.identity in pending for member in sweep.members)
+    if sweep.mode == "mpi":
+        for member in pending.values():
+            checked_experiment_path(out, member)
+    try:
+        (out / "runs").mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise InputError(f"--out {str(out)!r} cannot be written: {error.strerror}. Choose another.") from None
+    n_members, n_equal = len(sweep.members), Counter(member.identity for member in sweep.members)
+    n_ended = n_members - sum(n_equal[identity] for identity in pending)
     if n_ended:
         report(f"{n_ended} of {n_members} members are finished or invalid, and will not be run")
     reasons: dict[str, str] = {}
 
     def ended(member: Member, reason: str) -> None:
         nonlocal n_ended
-        n_ended += sum(other.identity == member.identity for other in sweep.members)
+        n_ended += n_equal[member.identity]
         if reason:
             reasons[member.identity] = reason
         report(f"[{n_ended}/{n_members}] {member.label}: {reason or _summary(out, member)}")
@@ -107,7 +118,11 @@ def run_sweep(
             _simulate_all(list(pending.values()), out, jobs, ended, sweep.mode)
     finally:  # an interrupted sweep also writes a table
         rows = [row for number in range(n_members) for row in _rows(out, sweep, number, reasons)]
-        _write_table(out / RESULTS, rows)
+        keeps_table = all(row["round"] is None for row in rows) and _has_results(out / RESULTS)
+        if not keeps_table:
+            _write_table(out / RESULTS, rows)
+    if keeps_table:
+        raise RunError(f"No run has a result, so {str(out / RESULTS)!r} is not replaced. Member 0: {rows[0]['reason']}")
     return len({row["member"] for row in rows if row["status"] == FAILED})
 
 
@@ -191,10 +206,9 @@ def _simulate_all(members: Sequence[Member], out: Path, jobs: int, ended: Ended,
         )
         try:
             futures = {pool.submit(_simulate, member, mode): member for member in members}
-            while futures:
-                for future in wait(futures, return_when=FIRST_COMPLETED).done:
-                    member = futures.pop(future)
-                    ended(member, _write(future, member, out))
+            for future in as_completed(futures):
+                member = futures.pop(future)
+                ended(member, _write(future, member, out))
         except BaseException as error:
             pool.shutdown(wait=False, cancel_futures=True)
             for process in set(multiprocessing.active_children()) - others:
@@ -256,13 +270,18 @@ def _train_all(members: Sequence[Member], out: Path, mpiexec: Sequence[str], end
     for member in members:
         experiment = write_experiment(out, member)
         command = [*mpiexec, "-n", str(member.workers), sys.executable, "-m", "goco_mpi", "run", str(experiment)]
-        command += ["--ranks", str(member.workers), "--out", str(run_directory(out, member)), "--force", "--quiet"]
-        ended(member, error := _launch(command))
+        directory = run_directory(out, member)
+        checkpoints = checkpoint_files.directory_of(directory)
+        start = "--resume" if checkpoint_files.newest_number(checkpoints) else "--force"
+        error = _launch([*command, "--ranks", str(member.workers), "--out", str(directory), start, "--quiet"])
+        if start == "--resume" and "--force" in error:
+            error += f" A sweep has no --force: delete {str(checkpoints)!r} instead."
+        ended(member, error)
         record = None if error else _stored(out, member)
         if record is not None and record.run["result"]["stopped_by"] == "signal":
             raise RunError(
                 f"A signal has stopped {member.label}, so no further member starts. Run the same command again: "
-                "finished members are kept."
+                "finished members are kept, and this one resumes."
             )
 
 
@@ -317,7 +336,24 @@ def _cell(value: np.float64) -> float | int | None:
     return int(number) if number.is_integer() and abs(number) < 2**53 else number
 
 
+def _check_table(path: Path) -> None:
+    """Raise an `InputError` if a foreign file is in the place of the table. Its first line decides."""
+
+    def is_own(path: Path) -> bool:
+        with path.open("rb") as file:
+            return bool(_HEADER.fullmatch(file.readline(1 << 20)))
+
+    check_replaceable(path, "table", is_own)
+
+
+def _has_results(path: Path) -> bool:
+    with contextlib.suppress(OSError):
+        return f",{DONE},".encode() in path.read_bytes()
+    return False
+
+
 def _write_table(path: Path, rows: Sequence[dict[str, Any]]) -> None:
+    _check_table(path)
     text = io.StringIO(newline="")
     writer = csv.DictWriter(text, fieldnames=list(rows[0]))
     writer.writeheader()

@@ -1,0 +1,112 @@
+"""A sweep resumes its stopped members, and replaces only the files that it has written."""
+
+import json
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import numpy as np
+import own_models
+import pytest
+
+from goco_mpi.cli.main import main
+from goco_mpi.simulate.sweeps import sweep_file
+from goco_mpi.simulate.sweeps.sweep_file import read_sweep
+
+SWEEP = """ranks = 2
+base = {rounds = 4, data = {source = "synthetic", synthetic.n_samples = 100}, model.kind = "least_squares"}
+grid.seed = [1, 2]
+"""
+
+
+@pytest.fixture(autouse=True)
+def in_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("s.toml").write_text(f'mode = "mpi"\n{SWEEP}')
+
+
+def contents():
+    return {path: path.read_bytes() for path in Path().rglob("*") if path.is_file()}
+
+
+def member_file(number):
+    assert main(["sweep", "s.toml", "--out=out", f"--member={number}"]) == 0
+    return Path("out/experiments", f"{read_sweep('s.toml').members[number].identity}.toml")
+
+
+@pytest.mark.parametrize("options", [[], ["--collect"]])
+def test_a_foreign_table_is_kept(options, capsys):
+    member_file(0)
+    Path("out/runs").mkdir()
+    Path("out/results.csv").write_text("member,variant,my notes\n")
+    before = contents()
+    code = main(["sweep", "s.toml", "--out=out", "--mpiexec=false", *options])
+    assert contents() == before
+    assert options or (code == 2 and "is not the table of a sweep" in capsys.readouterr().err)
+
+
+@pytest.mark.parametrize("options", [["--mpiexec=false"], ["--member=1"]])
+@pytest.mark.parametrize("edit", [("", "# mine\n"), ("rounds = 4", "rounds = 5"), ("seed", "no TOML")])
+def test_an_edited_experiment_of_a_member_is_kept(options, edit, capsys):
+    file = member_file(1)
+    file.write_text(file.read_text().replace(*edit, 1))
+    Path("out/runs").mkdir()
+    before = contents()
+    assert main(["sweep", "s.toml", "--out=out", *options]) == 2
+    assert "is not the experiment file of a sweep" in capsys.readouterr().err
+    assert contents() == before
+
+
+def test_an_experiment_with_fewer_keys_is_renewed():
+    text = (file := member_file(0)).read_text()
+    file.write_text(text.replace("standardize = false\n", ""))
+    assert file.read_text() != text == member_file(0).read_text()
+
+
+@pytest.mark.medium
+def test_a_sweep_without_results_keeps_the_earlier_table(capsys):
+    Path("simulated.toml").write_text(SWEEP)
+    assert main(["sweep", "simulated.toml", "--out=out", "--jobs=1"]) == 0
+    table = Path("out/results.csv").read_bytes()
+    Path("mistyped.toml").write_text(SWEEP.replace("rounds = 4", "rounds = -4"))
+    assert main(["sweep", "mistyped.toml", "--out=out"]) == 1
+    assert "rounds must be" in capsys.readouterr().err
+    assert main(["sweep", "s.toml", "--out=out", "--mpiexec=no-such-launcher"]) == 2
+    assert Path("out/results.csv").read_bytes() == table
+
+
+def test_one_member_is_built_alone_and_in_order(monkeypatch):
+    Path("s.toml").write_text(f'{SWEEP}grid.rounds = [5, 6, 7]\n[[variant]]\nname = "a"\n[[variant]]\nname = "b"')
+    whole, built, build = read_sweep("s.toml").members, [], sweep_file._member
+    expected = [(name, seed, rounds) for name in "ab" for seed in (1, 2) for rounds in (5, 6, 7)]
+    assert [(one.variant, one.config.seed, one.config.rounds) for one in whole] == expected
+    assert [read_sweep("s.toml", number).members[0] for number in range(12)] == list(whole)
+    monkeypatch.setattr(sweep_file, "_member", lambda *arguments: built.append(1) or build(*arguments))
+    assert (main(["sweep", "s.toml", "--member=7"]), len(built)) == (0, 1)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_a_stopped_or_killed_member_resumes(mpiexec, tmp_path, number):
+    fault = f"os.path.exists('fault') and self.n_calls == 200 and os.kill(os.getpid(), {int(number)})"
+    own_models.write(tmp_path, in_gradient=f"print(file=open('calls', 'a')), {fault}")
+    Path("s.toml").write_text(
+        'mode = "mpi"\nranks = 1\nbase = "e.toml"\ngrid = {rounds = [300], checkpoint.every = [20]}'
+    )
+
+    def sweep(out):
+        Path("calls").write_text("")
+        command = [sys.executable, "-m", "goco_mpi", "sweep", "s.toml", "--out", out, "--mpiexec", " ".join(mpiexec)]
+        return subprocess.run(command, capture_output=True, timeout=120).returncode, len(Path("calls").read_text())
+
+    _, all_calls = sweep("whole")
+    Path("fault").touch()
+    assert sweep("out")[0] == 1
+    Path("fault").unlink()
+    code, n_calls = sweep("out")
+    assert code == 0
+    assert n_calls < all_calls - 100
+    (resumed,), (whole,) = (Path(out).glob("runs/*/params.npy") for out in ("out", "whole"))
+    assert json.loads(resumed.with_name("run.json").read_text())["result"]["stopped_by"] == "rounds"
+    np.testing.assert_array_equal(np.load(resumed), np.load(whole))
