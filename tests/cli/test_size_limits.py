@@ -96,7 +96,8 @@ def test_deep_files_and_options_are_refused(refusal, kind):
 
 def test_dots_and_brackets_in_values_are_no_nesting():
     words = "a.[" * 99 + "a." * 99
-    text = f'a = \'{words}\' # {words}\nb = "\\"{words}"\nc = \'\'\'\n\'{words}\'\'\'\nd = """"{words}\n"""\ne = {[0.5] * 99}'
+    text = f"a = '{words}' # {words}\nc = '''\n'{words}'''\n"
+    text += f'b = "\\"{words}"\nd = """"{words}\n"""\ne = {[0.5] * 99}'
     assert parse_toml(text, "It") == tomllib.loads(text)
 
 
