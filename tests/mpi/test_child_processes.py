@@ -137,4 +137,4 @@ def test_the_end_of_a_forked_child_leaves_the_job_alone(mpiexec, tmp_path, n_ran
     done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr
     assert "unexpected error" not in done.stderr
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["e.toml", "loop", "net.py", "run"]
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["e.toml", "loop", "net.py", "run", "run.checkpoints"]
