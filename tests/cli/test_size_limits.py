@@ -121,9 +121,10 @@ def frame(cell="a"):
 
 @pytest.mark.medium
 @pytest.mark.parametrize("suffix", ["csv", "parquet"])
-def test_every_command_refuses_a_long_cell(refusal, suffix, monkeypatch):
+@pytest.mark.parametrize("word", ["ww", "w,"])
+def test_every_command_refuses_a_long_cell(refusal, suffix, word, monkeypatch):
     monkeypatch.setattr(cell_sizes, "MAX_CELL_BYTES", 1 << 20)
-    for name, cell in (("good", "a"), ("long", "w" * (1 + (1 << 20)))):
+    for name, cell in (("good", "a"), ("long", word * (1 + (1 << 19)))):
         getattr(frame(cell), f"to_{suffix}")(f"{name}.{suffix}", index=False)
     Path("t.toml").write_text(f'data = {{source = "good.{suffix}", target = "y"}}\nmodel.kind = "least_squares"')
     assert main(["simulate", "t.toml", "--out=run", "--quiet"]) == 0
@@ -135,8 +136,18 @@ def test_every_command_refuses_a_long_cell(refusal, suffix, monkeypatch):
         ["predict", "run", file],
         ["score", "run", file],
     ):
-        assert "at most 1 MiB. Column 'c'" in refusal(*words)
-    assert main(["check", "t.toml", f"--set=data.source={file}", "--set=data.ignore=['c']"]) == 0
+        line = refusal(*words)
+        assert "a cell must have at most 1 MiB." in line
+    if "leave the column out" in line:
+        assert main(["check", "t.toml", f"--set=data.source={file}", "--set=data.ignore=['c']"]) == 0
+
+
+@pytest.mark.parametrize("n_before", range(12))
+def test_raw_text_is_refused_exactly_beyond_the_limit(n_before, monkeypatch):
+    monkeypatch.setattr(cell_sizes, "MAX_CELL_BYTES", 5)
+    cell_sizes.check_text("It", b"\n" * n_before + b"wwwww,wwwww", b",")
+    with pytest.raises(InputError, match=f"Line {n_before + 1} "):
+        cell_sizes.check_text("It", b"\n" * n_before + b"wwwwww,", b",")
 
 
 @pytest.mark.parametrize(

@@ -26,6 +26,23 @@ def check_cells(subject: str, name: str, column: Any) -> None:
             )
 
 
+def check_text(subject: str, text: bytes, separators: bytes) -> None:
+    """Raise an `InputError` if text has more than `MAX_CELL_BYTES` without a separator, a quote or a line break.
+
+    The first rows of a file are parsed in several ways, which takes many copies of such a cell.
+    """
+    marks = separators + b'"\r\n'
+    for place in range(MAX_CELL_BYTES, len(text), MAX_CELL_BYTES):
+        start = 1 + max(text.rfind(mark, 0, place) for mark in marks)
+        stop = start + MAX_CELL_BYTES + 1
+        if stop <= len(text) and all(text.find(mark, place, stop) < 0 for mark in marks):
+            line = 1 + text.count(b"\n", 0, start)
+            raise InputError(
+                f"{subject}: a cell must have at most {MAX_CELL_BYTES >> 20} MiB. Line {line} has a longer one. "
+                "Shorten it."
+            )
+
+
 def _longest(array: Any) -> int:
     words = array.dictionary if pa.types.is_dictionary(array.type) else getattr(array, "storage", array)
     if pa.types.is_string_view(words.type):  # Arrow cannot measure these. Each view begins with its length.

@@ -29,6 +29,7 @@ from goco_mpi.data.parsed_source import CellError
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.amounts import without_sign
 from goco_mpi.data.tables.arrays import texts, whole
+from goco_mpi.data.tables.cell_sizes import check_text
 from goco_mpi.data.tables.columns import Names, listed
 from goco_mpi.data.tables.csv_layout import SEPARATORS, Layout, as_utf8, decoded, find_layout
 from goco_mpi.data.tables.encoding import Encoding, reading_keys
@@ -148,6 +149,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         separators = (SEPARATOR_NAMES.get(config.separator or "", config.separator) or SEPARATORS).encode()
         while True:
             text = self.beginning(file, size)
+            check_text(self.subject(file), text, separators)
             if are_escapes(text, separators, self.backslashes) if self.checks_backslashes else self.backslashes:
                 text = with_doubled_quotes(text)
             with as_input_error(f"{self.subject(file)} is not a CSV file"):
@@ -190,7 +192,9 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         """Return the first rows of a file."""
         start, size = self.first_row(file), FIRST_BYTES + text_files.WINDOW_BYTES
         while size < 4 * text_files.MAX_LINE_BYTES:
-            text = self.beginning(file, start + size)[start:]
+            text = self.beginning(file, start + size)
+            check_text(self.subject(file), text, self.separator.encode())
+            text = text[start:]
             if not self._has_switched and self._contradicts(text):
                 self.recover(WrongEscapesError())
             if (end := self._line_end(text, 0, FIRST_BYTES)) or len(text) < size:
