@@ -39,4 +39,5 @@ def _execute_model_file() -> None:
             del process["_inheriting"]
 
 
-_execute_model_file()
+if __name__ == "goco_model":
+    _execute_model_file()
