@@ -193,7 +193,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         start, size = self.first_row(file), FIRST_BYTES + text_files.WINDOW_BYTES
         while size < 4 * text_files.MAX_LINE_BYTES:
             text = self.beginning(file, start + size)
-            check_text(self.subject(file), text, self.separator.encode())
+            check_text(self.subject(file), text, self._layouts[0].separator.encode())
             text = text[start:]
             if not self._has_switched and self._contradicts(text):
                 self.recover(WrongEscapesError())
