@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from goco_mpi.errors import InputError
+from goco_mpi.forks import ending_children
 
 if TYPE_CHECKING:
     import numpy as np
@@ -46,9 +47,9 @@ def standby_sum(
         Any objects. A rank only accesses the pieces that it holds, so that the sequence can load them when needed. Use
         several times as many pieces as ranks: the pieces of a slow rank are then spread over the others.
     time_limit_s : float, optional
-        The call fails if pieces are missing, and none has arrived for this time. At the end, a rank is excluded if it
-        is silent, or in one call of ``function``, for so long. Default: an hour, but ten minutes for a silent rank at
-        the end.
+        The call fails if pieces are missing, and none has arrived for this time. The others wait for a late rank at the
+        end, and when it is 64 MiB of totals behind. They exclude it if it is silent, or in one call of ``function``,
+        for so long. Default: an hour, but ten minutes for that silence.
     comm : MPI.Intracomm, optional
         Default: all ranks of the job.
 
@@ -83,7 +84,8 @@ def standby_sum(
         session.check_identical("the number of pieces", len(pieces))
         sums = PieceSums(session, function, pieces, time_limit_s)
         try:
-            yield sums
+            with ending_children():
+                yield sums
         except SystemExit as end:
             _leave(session, end, sums.end)
             raise
@@ -159,7 +161,8 @@ def partial_mean(
         session.warn_of_hosts(lambda hosts: hosts_notice(hosts, (), voters=range(session.size)))
         means = PartialMeans(session, state, bfloat16, out, force)
         try:
-            yield means
+            with ending_children():
+                yield means
         except SystemExit as end:
             _leave(session, end, means.finish)
             raise
