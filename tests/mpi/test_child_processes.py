@@ -32,11 +32,12 @@ def pools():
             assert pool.submit(part, 5).result().value == 5 * SLOPE
 
 def signals():
-    for number in [signal.SIGTERM, signal.SIGUSR1] * 5:
+    for _ in range(10):
         (child := multiprocessing.get_context("fork").Process(target=time.sleep, args=[20], daemon=True)).start()
-        os.kill(child.pid, number)
+        os.kill(child.pid, signal.SIGUSR1)  # a warning of the scheduler
+        os.kill(child.pid, signal.SIGTERM)
         child.join()
-        assert child.exitcode == -number
+        assert child.exitcode == -signal.SIGTERM
 
 def cache():
     with open("cache.pickle", "rb") as file:

@@ -142,3 +142,10 @@ def test_replicas_evaluate_the_rows_of_a_failed_disk(tmp_path, run):
     result = result_in(tmp_path)
     assert [one["rank"] for one in result["absent_ranks"]] == [0]
     assert result["test_score"] == pytest.approx(own_models.accuracy(read_result_params(tmp_path / "out")))
+
+
+def test_a_gradient_that_a_signal_has_broken_leaves_a_stopped_run(tmp_path, run):
+    write(tmp_path, "self.n_calls == 60", "os.kill(os.getpid(), signal.SIGTERM); raise BrokenPipeError")
+    run("checkpoint.every=1000")
+    assert json.loads((tmp_path / "out/run.json").read_text())["result"]["stopped_by"] == "signal"
+    assert saved_round(tmp_path) >= 50

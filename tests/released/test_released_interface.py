@@ -7,6 +7,9 @@ import public_interface
 import pytest
 from public_interface import accepts_old_calls
 
+NEW_DEFAULTS = {"*time_limit_s=300.0": "*time_limit_s=None"}
+"""The changelog has their upgrade steps."""
+
 
 @pytest.fixture(params=["0.1.0", "3e35bb6", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"])
 def released(request):
@@ -25,7 +28,8 @@ def test_only_compatible_signatures_are_accepted():
 
 
 def test_documented_names_keep_their_import_paths_and_signatures(released):
-    assert public_interface.broken_names(released["names"]) == {}
+    names = {name: old and [NEW_DEFAULTS.get(one, one) for one in old] for name, old in released["names"].items()}
+    assert public_interface.broken_names(names) == {}
 
 
 @pytest.mark.parametrize("part", ["flags", "keys"])

@@ -98,11 +98,15 @@ def _unblock() -> None:
 
 
 def _restore_in_child() -> None:
-    """Give a forked child the handlers that it would have without a run."""
+    """Give a forked child the handlers that it would have without a run.
+
+    It ignores SIGUSR1, which a scheduler sends to all processes. The rank may need the child for its orderly stop.
+    """
     while _replaced:
         for number, (own, previous) in _replaced.pop().items():
             if signal.getsignal(number) == own:
-                signal.signal(number, previous)
+                is_warning = number == signal.SIGUSR1 and previous == signal.SIG_DFL
+                signal.signal(number, signal.SIG_IGN if is_warning else previous)
     _unblock()
 
 

@@ -49,7 +49,7 @@ def identities(config: RunConfig, n_ranks: int, mode: str) -> list[str]:
     """
     tables, defaults, found = to_dict(with_rates(config, has_time=False)), to_dict(RunConfig()), []
     del tables["check"]
-    if config.edition >= 4 and config.method.kind != "lbfgs":  # the stored checksums of these have the default timeout
+    if config.switches.has_timeout_in_checksum and config.method.kind != "lbfgs":
         tables["stop"]["sum_wait_s"] = config.stop.sum_wait_s or 3600.0
     defaults["method"] = {"average": False, "tolerance": None, "preconditioned": False}
     if owner_of(config.method, "momentum") in (GocoOptions, AllreduceOptions):  # others have always had a momentum

@@ -27,7 +27,7 @@ from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.minibatches import n_rows
 from goco_mpi.core.received_weights import Given
 from goco_mpi.core.step_size import StepSchedule
-from goco_mpi.errors import InputError, as_disk_error
+from goco_mpi.errors import InputError
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment
 from goco_mpi.mpi.gossip.gossip_connection import connect_gossip
 from goco_mpi.mpi.membership.presence import answers
@@ -85,6 +85,7 @@ class GossipEngine(Engine):
     def __init__(self, session: Session, problem: RankInput, control: Control) -> None:
         self._tolerance_check: ToleranceCheck | None = None
         self._dissimilarity: float | None = None
+        self._requests = control.requests
         self._has_all_shards = spare_in_gossip(problem.layout)
         layout, local, on_time = problem.layout, problem.local, problem.loading.readers or session
         is_plain = layout.grid is None and not layout.config.method.preconditioned  # the others save this pass
@@ -176,12 +177,16 @@ class GossipEngine(Engine):
         return (layout.method.has_standby_holders or options.rates != "stated") and self._has_all_shards(ranks)
 
     def _survive(self, error: Exception) -> None:
-        """Leave the job after a disk error in a gradient, or else stop the run. Raise any other error again."""
-        if self.disk_error is None or as_disk_error(error) is None:
-            if (fault := self.leave_after(error)) is None:
-                raise error
+        """Leave the job after a disk error in a gradient, or else stop the run. Raise most other errors again."""
+        if self.rank.stop_reason is not None:
+            return
+        if self._requests is not None and (reason := self._requests.pending(time.perf_counter())):
+            self.rank.stop(reason)  # the signal may have ended the worker processes of the model
+        elif (fault := self.leave_after(error)) is not None:
             self.disk_error = f"{self.session.prefix} {fault}"
             self.rank.stop(FAILED_RANK)
+        else:
+            raise error
 
     def close(self) -> None:
         """See `Engine`."""
