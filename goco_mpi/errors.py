@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -163,6 +164,9 @@ def disk_reason(error: BaseException) -> str:
 def _os_error(error: BaseException | None) -> OSError | None:
     while not (error is None or isinstance(error, OSError)):
         error = error.__context__ if isinstance(error, GocoError) else error.__cause__
+    # PyTorch raises the error of a worker process again, with only its text.
+    if error is not None and error.errno is None and (numbers := re.findall(r"\[Errno (\d+)\]", str(error))):
+        return OSError(int(numbers[-1]), os.strerror(int(numbers[-1])))
     return error
 
 

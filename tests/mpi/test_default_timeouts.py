@@ -47,6 +47,21 @@ def test_the_first_call_tells_a_frozen_rank_from_a_busy_one(start, call, is_froz
         job.check_model()
 
 
+def test_a_rank_that_has_ended_answers_no_first_fit_of_its_group(start):
+    fit = "goco_mpi.Ridge(comm={}).fit('rows.csv', 'y')"
+    job = start(
+        f"{RANK}group = MPI.COMM_WORLD.Split(rank // 2)\n{fit.format(None)}\nif rank != 1: {fit.format('group')}"
+    )
+    assert job.wait() == 1, job.log
+    assert "rank 1 did not join this call" in job.log
+
+
+def test_the_variable_lengthens_the_first_wait(mpiexec, tmp_path):
+    program = f"{SHORT}{RANK}import ctypes\nif rank: ctypes.PyDLL(None).sleep(10)\n{FIRST_CALLS['world']}"
+    job = Job(mpiexec, tmp_path, program, n_ranks=2, limit_s=600)
+    assert job.wait() == 0, job.log
+
+
 def test_long_work_after_a_call_ends_no_job(start):
     job = start(f"{RANK}goco_mpi.train('experiment.toml')\nif rank == 0: time.sleep(10); print('done')")
     assert (job.wait(), job.log.count("done")) == (0, 1), job.log

@@ -79,6 +79,7 @@ def test_a_fault_at_a_seeded_moment_leaves_a_model_or_a_checkpoint(tmp_path, run
         ("method.kind=allreduce", [2], 3),
         ("method.kind=exact_diffusion", [1], 3),
         ("method.kind=sgc", [0], 3),
+        ("method.kind=push_sum", [1], 3),
         ("placement.replication=1", [0], 3),
         ("seed=0", [0, 1, 2, 3], 4),
         ("seed=0", [0], 1),
@@ -149,3 +150,22 @@ def test_a_gradient_that_a_signal_has_broken_leaves_a_stopped_run(tmp_path, run)
     run("checkpoint.every=1000")
     assert json.loads((tmp_path / "out/run.json").read_text())["result"]["stopped_by"] == "signal"
     assert saved_round(tmp_path) >= 50
+
+
+def test_a_signal_interrupts_a_gradient_that_waits_for_a_dead_worker(tmp_path, run):
+    write(tmp_path, "self.n_calls == 60", "os.kill(os.getpid(), signal.SIGUSR1); os.read(os.pipe()[0], 1)")
+    run("checkpoint.every=1000", n_ranks=1)
+    assert json.loads((tmp_path / "out/run.json").read_text())["result"]["stopped_by"] == "signal"
+    assert saved_round(tmp_path) >= 50
+
+
+def test_two_disks_that_fail_in_turn_are_both_named(tmp_path, run):
+    second = "RANK == 1 and Path('/proc', Path('pid').read_text(), 'stat').read_text().split()[2] == 'T'"
+    first = "RANK == 0 and Path('pid').write_text(str(os.getpid()))"
+    write(
+        tmp_path,
+        f"self.n_calls > 9 and ({first} or Path('pid').exists() and Path('pid').read_text() and {second})",
+        DISK_ERROR,
+    )
+    run("rounds=1000000", n_ranks=3, code=1)
+    assert (tmp_path / "out.ended").read_text().splitlines() == ["1", f"0 {HOST}", f"1 {HOST}"]

@@ -50,7 +50,7 @@ def test_the_demo_runs_and_compares(mpiexec: list[str], tmp_path: Path) -> None:
     )
     assert ended.returncode == 0, ended.stdout + ended.stderr
     names = ["allreduce", "goco", "exact_goco", "exact_sum"]
-    assert {path.name for path in (tmp_path / "demo").iterdir()} == {*names, "loss.png"}
+    assert {path.name.removesuffix(".checkpoints") for path in (tmp_path / "demo").iterdir()} == {*names, "loss.png"}
     lines = ended.stdout.splitlines()
     rows = [[cell.strip() for cell in line.split("│")[1:-1]] for line in lines if line.startswith("│")]
     assert max(map(len, lines)) <= 100

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from goco_mpi import forks
 from goco_mpi.errors import GocoError
 from goco_mpi.mpi import rank_process
+from goco_mpi.mpi.membership import pings
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.membership.roll_call import RollCall
@@ -215,6 +216,7 @@ def _end() -> None:
     if _Process.is_ending or _Process.watched_id not in (None, os.getpid()):
         return
     _Process.is_ending = True
+    pings.stop_answering()
     if _is_watched() and _others_may_wait_in_start():
         _start_mpi()
     if not _is_watched() or (roll_call := _roll_call()) is None:

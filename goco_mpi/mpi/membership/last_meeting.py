@@ -22,6 +22,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from pathlib import Path
+from types import MappingProxyType
 from typing import NoReturn
 
 from goco_mpi.errors import SilenceError, hosts_text
@@ -52,9 +53,12 @@ class Job:
     ----------
     end_file : Path or None
         Gets the exit code and the absent ranks before an abort, for job scripts: srun loses that code.
+    faulty : mapping of int to str
+        The hosts of further ranks that this file names, as their disks have failed.
     """
 
     end_file: Path | None = None
+    faulty: Mapping[int, str] = MappingProxyType({})
 
 
 def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, meet_others: Callable[[], object]) -> None:
@@ -182,7 +186,7 @@ def write_end_file(code: int, silent: Mapping[int, str]) -> None:
     from goco_mpi.record.atomic_files import atomic_file
 
     def write() -> None:
-        lines = [str(code), *(f"{rank} {host}" for rank, host in {**hosts_of(absent), **silent}.items())]
+        lines = [str(code), *(f"{rank} {host}" for rank, host in {**hosts_of(absent), **Job.faulty, **silent}.items())]
         with contextlib.suppress(OSError), atomic_file(path) as file:
             file.write("".join(f"{line}\n" for line in lines).encode())
 

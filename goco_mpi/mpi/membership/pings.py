@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-import os
 import threading
 import time
 from collections.abc import Iterable
@@ -27,24 +26,34 @@ _has_ended = threading.Event()
 
 def start_answering() -> None:
     """Start the thread that takes pings."""
-    atexit.register(_end)
-    os.register_at_fork(after_in_child=lambda: atexit.unregister(_end))
-    threading.Thread(target=_answer, name="goco_mpi.pings", daemon=True).start()
+    atexit.register(stop_answering)
+    _thread.start()
+
+
+def stop_answering() -> None:
+    """End that thread, as this rank begins no further call."""
+    if _thread.is_alive():  # in a forked child, the lock may be taken for good
+        with _lock:
+            _has_ended.set()
 
 
 class Pings:
-    """The pings of one wait for some ranks of the job. They are repeated as long as all ranks take them."""
+    """The pings of one wait for some ranks of the job. They are repeated as long as all ranks take them.
 
-    def __init__(self, ranks: Iterable[int]) -> None:
+    A ping leaves ``limits.SILENCE_S`` before ``limit_s`` is over.
+    """
+
+    def __init__(self, ranks: Iterable[int], limit_s: float) -> None:
+        self._limit_s = limit_s
         self._ranks, self._open = list(ranks), dict[int, Any]()
         self._waited_s, self._checked_s = 0.0, time.perf_counter()
 
     def unanswered(self) -> list[int]:
-        """Count the time since the last call; return the ranks that have not answered for ``limits.NEEDED_S``."""
+        """Count the time since the last call; return the ranks that have not answered within the limit."""
         _take()
         before_s, self._checked_s = self._checked_s, time.perf_counter()
         self._waited_s += min(self._checked_s - before_s, limits.SILENCE_S / 2)  # the job may have been suspended
-        if self._waited_s < limits.NEEDED_S - limits.SILENCE_S:
+        if self._waited_s < self._limit_s - limits.SILENCE_S:
             return []
         if not self._open:
             world = rank_process.loaded_mpi().COMM_WORLD
@@ -52,7 +61,7 @@ class Pings:
         self._open = {rank: request for rank, request in self._open.items() if not request.Test()}
         if not self._open:
             self._waited_s = 0.0
-        return sorted(self._open) if self._waited_s >= limits.NEEDED_S else []
+        return sorted(self._open) if self._waited_s >= self._limit_s else []
 
 
 def _take() -> None:
@@ -73,11 +82,9 @@ def _answer() -> None:
             if _has_ended.is_set() or mpi is None or mpi.Query_thread() < mpi.THREAD_MULTIPLE:
                 continue
             if not is_watching:  # the program may finalize MPI itself
-                mpi.COMM_SELF.Set_attr(mpi.Comm.Create_keyval(delete_fn=lambda *_: _end()), True)
+                mpi.COMM_SELF.Set_attr(mpi.Comm.Create_keyval(delete_fn=lambda *_: stop_answering()), True)
                 is_watching = True
             _take()
 
 
-def _end() -> None:
-    with _lock:
-        _has_ended.set()
+_thread = threading.Thread(target=_answer, name="goco_mpi.pings", daemon=True)

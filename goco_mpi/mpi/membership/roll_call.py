@@ -12,7 +12,7 @@ from typing import NoReturn
 from goco_mpi.errors import InputError
 from goco_mpi.mpi import launcher, process_failures
 from goco_mpi.mpi.membership import last_meeting
-from goco_mpi.mpi.membership.first_call import wait_for_start
+from goco_mpi.mpi.membership.first_call import limit_without_heartbeats_s, wait_for_start
 from goco_mpi.mpi.membership.pings import Pings
 from goco_mpi.mpi.membership.presence import Presence, absent, answers, lock, presences
 from goco_mpi.mpi.membership.waiting import ADVICE, RankWait, limit_of_environment, notices
@@ -105,7 +105,7 @@ class RollCall:
             _publish(FLUSHED, rank)
         known = absent.union(*(one.job_ranks for one in presences if one.meets_at_exit))
         for rank in set(range(self._size)) - known if absent else ():
-            pings = Pings([rank])
+            pings = Pings([rank], limit_without_heartbeats_s())
             while not (_has_published(FLUSHED, rank) or rank in process_failures.failed_in_job() or pings.unanswered()):
                 time.sleep(max(LOOKUP_S, self._size / MAX_LOOKUPS_PER_S))
 

@@ -17,6 +17,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, NamedTuple
 
 from goco_mpi.mpi.membership import exit_hooks
+from goco_mpi.mpi.stop.interruption import interrupt_soon
 
 if TYPE_CHECKING:
     from goco_mpi.pieces.ranks import Ranks
@@ -179,6 +180,8 @@ class StopSignals:
         return [_Received(number, not _is_default(number, self._previous[number])) for number in self._pending]
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
+        if not self.received:
+            interrupt_soon()
         self.received = True
         if number not in self._pending:
             self._pending.append(signal.Signals(number))

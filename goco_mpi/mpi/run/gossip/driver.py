@@ -12,6 +12,7 @@ from goco_mpi.core.methods import Encoding
 from goco_mpi.core.methods.base import Task
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.presence import LOOK_S, attend
+from goco_mpi.mpi.stop.interruption import interruptible
 from goco_mpi.protocol.actions import Compute, Wait
 from goco_mpi.protocol.gradient_work import GradientWork
 from goco_mpi.protocol.membership.limits import Phase
@@ -37,6 +38,13 @@ class TimedGradientWork(GradientWork):
         self._began_s = time.perf_counter()
         self._duration_s = self.duration_s(round_)
         super().start(params, round_, step, encoding, task)
+
+    def compute_block(self) -> bool:
+        """See `GradientWork`. A large block is a call of the user's code."""
+        if self._local.has_small_blocks:
+            return super().compute_block()
+        with interruptible():
+            return super().compute_block()
 
     def _fill_time(self, part: float) -> Iterator[None]:
         return _sleep_until(self._began_s + self._duration_s * part)

@@ -174,6 +174,8 @@ class GossipEngine(Engine):
             return MASTER not in ranks and len(ranks) < int(layout.placement.replication.min())
         if layout.method.exchange != "gossip" or layout.method.in_step or options.message_deadline_s == math.inf:
             return False
+        if layout.method.restarts:  # the rank would take its part of a conserved sum with it
+            return False
         return (layout.method.has_standby_holders or options.rates != "stated") and self._has_all_shards(ranks)
 
     def _survive(self, error: Exception) -> None:
