@@ -13,6 +13,9 @@ from goco_mpi.errors import InputError, RunError, as_disk_error
 from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.watchdog import limited_start
+from goco_mpi.record.result import STATUS
+
+EXIT_AFTER_SIGNAL_S = 10.0
 
 
 def run(options: argparse.Namespace) -> int:
@@ -46,6 +49,8 @@ def run(options: argparse.Namespace) -> int:
         raise error
     if options.ends_process:
         exit_hooks.note_command(0)
+        if result.message == STATUS["signal"][1]:  # a pool waits for ever if the signal has ended its workers
+            exit_hooks.limit_exit(EXIT_AFTER_SIGNAL_S)
     return 0
 
 

@@ -169,3 +169,9 @@ def test_two_disks_that_fail_in_turn_are_both_named(tmp_path, run):
     )
     run("rounds=1000000", n_ranks=3, code=1)
     assert (tmp_path / "out.ended").read_text().splitlines() == ["1", f"0 {HOST}", f"1 {HOST}"]
+
+
+def test_an_exit_that_hangs_after_a_signal_ends_the_job(tmp_path, run):
+    hang = "__import__('atexit').register(os.read, os.pipe()[0], 1)"
+    write(tmp_path, "self.n_calls == 60", f"os.kill(os.getpid(), signal.SIGTERM); {hang}")
+    assert "the exit of its model hangs" in run(n_ranks=1)

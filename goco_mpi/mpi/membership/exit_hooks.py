@@ -45,6 +45,7 @@ class _Process:
 
 _last_actions: list[Callable[[], None]] = []
 _unsaved: set[object] = set()
+_exit_limit = contextlib.ExitStack()
 
 
 class _NotedExit(SystemExit):
@@ -103,6 +104,13 @@ def register() -> None:
 def note_command(code: int) -> None:
     """Note that this process only serves ``goco run``, and its exit code as things stand."""
     _Process.is_command, _Process.exit_code = True, code
+
+
+def limit_exit(seconds: float) -> None:
+    """End the job if the `atexit` functions of the user and of libraries take so long."""
+    from goco_mpi.mpi.membership.watchdog import watchdog
+
+    _exit_limit.enter_context(watchdog(lambda: seconds, "the run is saved, but the exit of its model hangs.", 0))
 
 
 def note_saving(place: object, has_failed: bool) -> None:
@@ -186,6 +194,7 @@ def _register_exit() -> None:
 
 def _exit(is_finalizing: bool = False) -> None:
     """Take the last step, after the `atexit` functions that the program has registered since its import of goco_mpi."""
+    _exit_limit.close()
     _end()
     if _Process.registered_id != os.getpid():
         return
