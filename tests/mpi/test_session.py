@@ -263,10 +263,15 @@ def test_result_is_saved_when_its_directory_is_taken(session, tmp_path):
 
     out = session.comm.bcast(tmp_path) / "run"
     experiment = {"rounds": 2, "data": {"source": "synthetic"}, "model": {"kind": "least_squares"}}
-    with pytest.raises(RunError, match="complete result is in") as raised:
-        train(experiment, out=out, callback=lambda *_: (out / "logs").mkdir(parents=True, exist_ok=True))
+
+    def take_a_name(*_):
+        out.mkdir(exist_ok=True)
+        (out / "history.csv").write_text("mine")
+
+    with pytest.raises(RunError, match=r"complete result is in '.*run\.saved-") as raised:
+        train(experiment, out=out, callback=take_a_name)
     assert read_run(out.parent / str(raised.value).split("'")[-2]).history["round"][-1] == 2
-    assert [path.name for path in out.iterdir()] == ["logs"]
+    assert {path.name: path.read_text() for path in out.iterdir()} == {"history.csv": "mine"}
 
 
 @pytest.mark.parametrize(
