@@ -9,11 +9,12 @@ from goco_mpi.errors import RunError
 
 def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
+    from goco_mpi.record.atomic_files import without_companions
     from goco_mpi.record.run_directory import read_run
     from goco_mpi.simulate.replay_run import TOLERANCE, replay
 
     all_agree = True
-    for path in options.runs:
+    for path in without_companions(options.runs):
         found = replay(read_run(path), options.model)
         all_agree &= found.agrees
         worst = int(found.differences.argmax())

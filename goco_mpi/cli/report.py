@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
     from goco_mpi.record import fit_directory, loop_directory
+    from goco_mpi.record.atomic_files import without_companions
     from goco_mpi.record.run_directory import read_run
     from goco_mpi.report import (
         effects,
@@ -32,6 +33,7 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.report.headline import headline
     from goco_mpi.simulate.sweeps.sweep_directory import is_sweep
 
+    options.runs = without_companions(options.runs)
     if not 0.0 < options.gap < 1.0:
         raise InputError(
             "--gap must be above 0 and below 1: the fraction of the initial error that may be left (0.01 is 1 %). Got "

@@ -20,11 +20,11 @@ import re
 import shutil
 import stat
 import uuid
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
 from typing import BinaryIO
 
-COMPANIONS = (".checkpoints", ".status")
+COMPANIONS = (".checkpoints", ".status", ".stop", ".ended")
 _FILLING = "goco"
 FILLING_PREFIX = f".{_FILLING}."
 """The beginning of the temporary directories inside a directory that is being replaced."""
@@ -39,6 +39,12 @@ def companion(out: Path, suffix: str) -> Path:
     named = out if out.name else out.absolute()  # "." has no name to append to
     beside, inside = Path(f"{named}{suffix}"), named / suffix
     return inside if os.path.lexists(inside) or (_is_fixed(out) and not os.path.lexists(beside)) else beside
+
+
+def without_companions(paths: Sequence[Path]) -> list[Path]:
+    """Return the paths without the companions of any of them, which a pattern such as ``runs/*`` also matches."""
+    companions = {f"{path}{suffix}" for path in paths for suffix in COMPANIONS}
+    return [path for path in paths if str(path) not in companions]
 
 
 def spare_name(out: Path) -> Path:
