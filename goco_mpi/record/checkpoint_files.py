@@ -50,6 +50,8 @@ BY_DEVIATION = "by_deviation"
 """A key of ``complete.json``. A run without it has divided all sparse features by their root mean square."""
 MAY_LACK_RANKS = "may_lack_ranks"
 """A key of ``complete.json`` in an accepted checkpoint. Its ``rounds`` are those of the rank that has accepted it."""
+IS_RECORDED = "is_recorded"
+"""A key of ``complete.json`` in the newest checkpoint of a finished run, whose result has been recorded."""
 LOOSE = "is_loose"
 """A key in the state of a rank that may not fit those of the others. A resumed run then starts at their mean."""
 MAY_CHANGE = ("rounds", "stop", "checkpoint", "record")
@@ -308,13 +310,24 @@ class CheckpointFiles:
             self._mark(path, {"rounds": [header["round"] for header in headers]})
 
     def _mark(self, path: Path, facts: dict[str, Any]) -> None:
-        content = json.format(json.encode(self._document | facts)) + b"\n"
-        if (found := _marked(path)) is None or found.document != json.decode(content):
-            with atomic_file(path / _COMPLETE) as file:
-                file.write(content)
+        _write_document(path, self._document | facts)
 
     def _is_displaced(self) -> bool:
         return self._claim is not None and self._claim.is_lost()
+
+
+def _write_document(path: Path, document: dict[str, Any]) -> None:
+    content = json.format(json.encode(document)) + b"\n"
+    if (found := _marked(path)) is None or found.document != json.decode(content):
+        with atomic_file(path / _COMPLETE) as file:
+            file.write(content)
+
+
+def mark_recorded(directory: Path) -> None:
+    """Note in the newest checkpoint that the result of its finished run is recorded, or raise an OSError."""
+    for found in _newest_first(checkpoint_paths(directory))[:1]:
+        if found.is_described and not found.path.is_symlink() and is_plain_file(found.path / _COMPLETE):
+            _write_document(found.path, found.document | {IS_RECORDED: True})
 
 
 def remove_all(directory: Path, after: int = -1, up_to: float = math.inf) -> None:

@@ -40,6 +40,21 @@ def resumable_checkpoints(directory: Path) -> list[CompleteCheckpoint]:
     return [*checkpoint_files.newest_first(whole), *checkpoint_files.newest_first(partial)]
 
 
+def last_checkpoint(directory: Path) -> CompleteCheckpoint | None:
+    """Return the newest checkpoint; None if none can be read, or if a later job has left a part of one."""
+    with contextlib.suppress(InputError):
+        if found := resumable_checkpoints(directory):
+            last_job = max(found, key=lambda one: one.number).document.get("job")
+            return found[0] if found[0].document.get("job") == last_job else None
+    return None
+
+
+def is_recorded(directory: Path) -> bool:
+    """Return whether the checkpoints are of a finished run whose result was recorded. A new run may replace them."""
+    found = last_checkpoint(directory)
+    return found is not None and found.document.get(checkpoint_files.IS_RECORDED) is True
+
+
 def _has_solver(found: CompleteCheckpoint) -> bool:
     return bool(found.document["config"]["method"]["kind"] == "lbfgs")
 

@@ -25,6 +25,7 @@ from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.stop.stop_requests import check_no_stop_file, stop_file
 from goco_mpi.record import atomic_files, checkpoint_files
 from goco_mpi.record.earlier_jobs import with_earlier_rows
+from goco_mpi.record.endings import UNFINISHED
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.own_files import in_the_way
 
@@ -110,7 +111,7 @@ class RunDirectory(OutputDirectory):
         """Yield the observer that writes the status.
 
         When the run ends or raises, its stop file is deleted unless it has a text, and so is an empty directory of
-        checkpoints.
+        checkpoints. The newest checkpoint of a finished and recorded run is marked.
         """
         try:
             yield StatusWriter(self.status)
@@ -125,7 +126,10 @@ class RunDirectory(OutputDirectory):
             with contextlib.suppress(OSError):
                 _remove_if(stop_file(self.path), rb"\S{0,100}\s*")  # a job script writes the number of its job
             with contextlib.suppress(OSError):
-                checkpoint_files.directory_of(self.path).rmdir()
+                result, directory = self._result_of_job(), checkpoint_files.directory_of(self.path)
+                if result and not (result.get("provisional") or result["stopped_by"] in UNFINISHED):
+                    checkpoint_files.mark_recorded(directory)
+                directory.rmdir()
 
     def save_first(self, config: RunConfig, verbose: bool, outcome: Outcome) -> None:
         """Write a provisional record on this rank alone, unless another rank of the job has written one."""

@@ -27,7 +27,7 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.errors import GocoError, InputError, RunError, advice_for
-from goco_mpi.record import checkpoint_files
+from goco_mpi.record import checkpoint_files, resumable
 from goco_mpi.record.atomic_files import atomic_file
 from goco_mpi.record.endings import ASKED_TO_STOP
 from goco_mpi.record.outcome import Outcome
@@ -272,10 +272,12 @@ def _train_all(members: Sequence[Member], out: Path, mpiexec: Sequence[str], end
         command = [*mpiexec, "-n", str(member.workers), sys.executable, "-m", "goco_mpi", "run", str(experiment)]
         directory = run_directory(out, member)
         checkpoints = checkpoint_files.directory_of(directory)
-        start = "--resume" if checkpoint_files.newest_number(checkpoints) else "--force"
+        is_deleted = not (directory / "run.json").exists() and resumable.is_recorded(checkpoints)
+        resumes = checkpoint_files.has_files(checkpoints) and not is_deleted
+        start = "--resume" if resumes else "--force"
         error = _launch([*command, "--ranks", str(member.workers), "--out", str(directory), start, "--quiet"])
-        if start == "--resume" and "--force" in error:
-            error += f" A sweep has no --force: delete {str(checkpoints)!r} instead."
+        if error and resumes:
+            error += f" To start this member of the sweep from the beginning, delete {str(checkpoints)!r}."
         ended(member, error)
         record = None if error else _stored(out, member)
         if record is not None and record.run["result"]["stopped_by"] == "signal":

@@ -50,7 +50,7 @@ class ResumePoint:
     keeps_first_scaling : bool
         Whether the run began in a version that divided all sparse features by their root mean square.
     replaces : bool
-        Whether the checkpoints up to ``newest_id`` are of an earlier run, which ``--force`` replaces.
+        Whether the checkpoints up to ``newest_id`` are of an earlier run, which this one replaces.
     warm_start : Path, optional
         The run directory, if its result has the only parameters that are left.
     """
@@ -98,7 +98,7 @@ class ResumePoint:
         return files
 
     def remove_replaced(self) -> None:
-        """Delete the checkpoints that ``--force`` replaces. On one rank, when the new run has passed all its checks.
+        """Delete the checkpoints of the earlier run. On one rank, when the new run has passed all its checks.
 
         Those of the new run have higher numbers, so that a rank which freezes in this call cannot delete them.
         """
@@ -178,13 +178,13 @@ def find_resume_point(out: Path, config: RunConfig, n_ranks: int, resume: bool, 
     ------
     InputError
         With ``resume``, if the checkpoints are of another experiment or number of ranks; if there are none, this holds
-        for the run directory. With neither ``resume`` nor ``force``, if there are checkpoints.
+        for the run directory. With neither ``resume`` nor ``force``, if there are checkpoints of an unfinished run.
     """
     directory = checkpoint_files.directory_of(out)
     newest_id = checkpoint_files.newest_number(directory)
     if not resume:
         has_files = checkpoint_files.has_files(directory)
-        if has_files and not force:
+        if has_files and not (force or resumable.is_recorded(directory)):
             raise InputError(
                 f"{str(directory)!r} has checkpoints of an earlier run. Resume it with --resume, choose another --out, "
                 "or start from the beginning with --force."
