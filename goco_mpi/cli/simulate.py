@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 from goco_mpi.cli import experiment_commands
 from goco_mpi.data.tasks import notify
-from goco_mpi.errors import RunError, advice_for, check_range
+from goco_mpi.errors import InputError, RunError, advice_for, check_range
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from pathlib import Path
 
     from goco_mpi.config.schema import RunConfig
     from goco_mpi.record.outcome import Outcome
@@ -37,6 +38,7 @@ def run(options: argparse.Namespace) -> int:
     with Claim(out, "--out") as claim:
         claim.take()
         run_directory.check_output(out, options.force)
+        _check_checkpoints(out)
         with Progress(options.quiet, lambda n_ranks: experiment_commands.first_lines(options, n_ranks)) as progress:
             progress.begin(config.rounds, options.ranks)
             with advice_for(config):
@@ -45,8 +47,7 @@ def run(options: argparse.Namespace) -> int:
                 else:
                     outcome = simulate_experiment(config, options.ranks, progress.show)
         result = run_directory.write_run(out, config, environment, outcome, options.force, claim.check, is_checked=True)
-        if options.force:  # --resume would continue the replaced run
-            checkpoint_files.remove_all(checkpoint_files.directory_of(out))
+        checkpoint_files.remove_all(checkpoint_files.directory_of(out))  # --resume would continue the replaced run
     if not options.quiet:
         experiment_commands.print_result(out)
     if (problem := find_problem(config, result, out)) is not None:
@@ -55,6 +56,21 @@ def run(options: argparse.Namespace) -> int:
         speed = environment["simulator"]
         print(f"simulated {speed['rounds']} rounds in {speed['seconds']:.1f} s: {speed['rate']:.0f} per second")
     return 0
+
+
+def _check_checkpoints(out: Path) -> None:
+    """Raise an InputError if the checkpoints beside a run directory have training that no result has recorded."""
+    from goco_mpi.record import checkpoint_files, resumable
+    from goco_mpi.record.earlier_jobs import is_in_record
+
+    directory = checkpoint_files.directory_of(out)
+    if not checkpoint_files.has_files(directory) or resumable.is_recorded(directory):
+        return
+    if (last := resumable.last_checkpoint(directory)) is None or not is_in_record(out, last):
+        raise InputError(
+            f"{str(directory)!r} has checkpoints of an earlier run, which a simulation does not replace, even with "
+            "--force. Choose another --out, or delete them yourself."
+        )
 
 
 def _simulate_in_time(

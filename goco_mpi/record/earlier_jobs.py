@@ -39,6 +39,21 @@ def first_job(document: Mapping[str, Any]) -> str | None:
     return token
 
 
+def is_in_record(out: Path, checkpoint: CompleteCheckpoint) -> bool:
+    """Return whether a run directory has the result of the run of a checkpoint, from its round or a later one."""
+    from goco_mpi.record.run_directory import read_run
+
+    try:
+        record = read_run(out)
+    except InputError:
+        return False
+    environment = record.run["environment"]
+    if environment.get("simulated") or environment.get(FIRST_JOB, environment.get("job")) != first_job(checkpoint.document):
+        return False
+    is_same_job = environment.get("job") is not None and environment["job"] == checkpoint.document.get("job")
+    return is_same_job or bool(checkpoint.newest_round <= max(record.history["round"][-1], *record.run["result"]["rounds"]))
+
+
 def with_histories(out: Path, checkpoints: Sequence[CompleteCheckpoint]) -> tuple[CompleteCheckpoint, ...]:
     """Return the checkpoints with the history in their run directory, if that can be read and is of their run."""
     if not checkpoints or not (out / "run.json").exists():
