@@ -76,8 +76,17 @@ def is_plain_file(path: Path) -> bool:
 
 
 def write_trial(directory: Path) -> None:
-    """Write and delete a small file, or raise an OSError. Permissions alone do not show a full disk or a quota."""
-    trial = _temporary(directory / "trial")
+    """Write and delete a small file in a directory, or in its nearest parent if it does not exist yet.
+
+    Permissions alone do not show a full disk or a quota.
+
+    Raises
+    ------
+    OSError
+        If the file cannot be written.
+    """
+    place = resolve(directory)
+    trial = _temporary(next(one for one in (place, *place.parents) if one.exists()) / "trial")
     with trial.open("xb") as file:
         try:
             file.write(os.urandom(TRIAL_BYTES))  # a file system may store no zeros

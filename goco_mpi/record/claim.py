@@ -146,6 +146,8 @@ class Claim:
         except OSError as error:
             if error.errno in DISK_FAULTS:
                 raise
+            with contextlib.suppress(OSError):  # a full disk may have had room for the empty directory
+                status_files.directory_of(atomic_files.resolve(self._out)).rmdir()
         return self._ticket
 
     def _take(self, file: Path, owner: Owner) -> None:

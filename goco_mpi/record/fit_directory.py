@@ -34,7 +34,7 @@ from numpy.typing import NDArray
 from goco_mpi.config.switches import BY_ALL_ROWS, BY_FIRST_ROWS, TABLE_RULES
 from goco_mpi.errors import DISK_FAULTS, ArgumentError, InputError
 from goco_mpi.linear.preparation import Preparation
-from goco_mpi.record.atomic_files import atomic_file, cancel_files, is_plain_file, refresh, resolve, write_trial
+from goco_mpi.record.atomic_files import atomic_file, cancel_files, is_plain_file, refresh, write_trial
 from goco_mpi.record.flatten import restore
 from goco_mpi.record.own_files import in_the_way
 from goco_mpi.record.run_directory import PREPARATION
@@ -172,7 +172,7 @@ def earlier_fit(out: Path, record: FitRecord) -> FitRecord | None:
         if earlier is not None:
             _check_same(out, earlier, record)
         if earlier is None or not earlier.ranks:  # a finished fit is also loaded from a full disk
-            write_trial(next(one for one in (resolve(out), *resolve(out).parents) if one.exists()))
+            write_trial(out)
     except OSError as error:
         raise _unusable(out, error) from None
     return earlier

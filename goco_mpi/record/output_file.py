@@ -37,7 +37,7 @@ class FileKind:
         """Raise an InputError if a file cannot be written, or would replace a foreign one. Call it before the work."""
         with self._as_input_error(path):
             self._check_content(path)
-            write_trial(next(parent for parent in resolve(path).parents if parent.exists()))
+            write_trial(resolve(path).parent)
 
     def _check_content(self, path: Path) -> None:
         if not path.exists():

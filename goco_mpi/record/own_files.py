@@ -130,9 +130,8 @@ def in_the_way(path: Path, option: str) -> ArgumentError:
 
 def check_writable(out: Path, option: str) -> None:
     """Raise an InputError if no file can be written in a directory, or in its place if it does not exist yet."""
-    place = atomic_files.resolve(out)
     try:
-        atomic_files.write_trial(next(one for one in (place, *place.parents) if one.exists()))
+        atomic_files.write_trial(out)
     except OSError as error:
         raise InputError(
             f"{option} {str(out)!r} cannot be written: {error.strerror}. Choose another {option}."

@@ -31,6 +31,7 @@ from goco_mpi.record import checkpoint_files, resumable
 from goco_mpi.record.atomic_files import atomic_file
 from goco_mpi.record.endings import ASKED_TO_STOP
 from goco_mpi.record.outcome import Outcome
+from goco_mpi.record.own_files import check_writable
 from goco_mpi.record.problems import find_problem
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run, write_run
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
@@ -94,6 +95,8 @@ def run_sweep(
     if sweep.mode == "mpi":
         for member in pending.values():
             checked_experiment_path(out, member)
+    if pending:
+        check_writable(out, "--out")
     try:
         (out / "runs").mkdir(parents=True, exist_ok=True)
     except OSError as error:
