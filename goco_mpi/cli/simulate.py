@@ -46,7 +46,7 @@ def run(options: argparse.Namespace) -> int:
                     outcome, environment["simulator"] = _simulate_in_time(config, options.ranks, progress.show)
                 else:
                     outcome = simulate_experiment(config, options.ranks, progress.show)
-        result = run_directory.write_run(out, config, environment, outcome, options.force, claim.check, is_checked=True)
+        result = run_directory.write_run(out, config, environment, outcome, options.force, claim.check)
         checkpoint_files.remove_all(checkpoint_files.directory_of(out))  # --resume would continue the replaced run
     if not options.quiet:
         experiment_commands.print_result(out)

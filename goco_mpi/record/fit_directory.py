@@ -36,7 +36,7 @@ from goco_mpi.errors import DISK_FAULTS, ArgumentError, InputError
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record.atomic_files import atomic_file, cancel_files, is_plain_file, refresh, write_trial
 from goco_mpi.record.flatten import restore
-from goco_mpi.record.own_files import in_the_way
+from goco_mpi.record.own_files import check_kind, in_the_way
 from goco_mpi.record.run_directory import PREPARATION
 
 FILE, CHECKPOINT, MODEL = "fit.json", "checkpoint.npz", "model.npz"
@@ -160,12 +160,12 @@ def earlier_fit(out: Path, record: FitRecord) -> FitRecord | None:
     Raises
     ------
     InputError
-        If ``out`` cannot be used, is damaged, or has anything but this fit.
+        If ``out`` cannot be used, is damaged, is of another kind, or has another fit.
     """
     try:
         earlier = read(out) if is_fit(out) else None  # a fit without any progress is replaced, but no other file
-        if earlier is None and out.is_dir() and {path.name for path in out.glob("[!.]*")} - {"lost+found"}:
-            raise ArgumentError(f"out = {str(out)!r} has other files than those of a fit. Choose another directory.")
+        if earlier is None:
+            check_kind(out, FILE, "out =")
         _check_own_files(out)
         if not _has_progress(out):
             earlier = None

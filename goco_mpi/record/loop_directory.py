@@ -95,7 +95,7 @@ def check_output(out: Path, force: bool) -> None:
     Raises
     ------
     InputError
-        If ``out`` exists and ``force`` is False, if it is no record of a loop, or if it cannot be written.
+        If ``out`` exists and ``force`` is False, if it is of another kind, or if it cannot be written.
     """
     LOOP.check_before_work(out, force)
 
@@ -113,7 +113,7 @@ def write(
     Raises
     ------
     InputError
-        If ``out`` has become a file, or has got a foreign ``loop.json``.
+        If ``out`` has become something else, or has got a foreign ``loop.json``.
     RunError
         If it cannot be written.
     """
@@ -126,7 +126,7 @@ def write(
     }
     text = json.dumps(document, indent=2) + "\n"
     try:
-        LOOP.check(out, force=True, is_begun=True)
+        LOOP.check(out, force=True)
         atomic_files.resolve(out).mkdir(parents=True, exist_ok=True)
         with atomic_files.atomic_file(out / FILE) as file:
             file.write(text.encode())

@@ -18,7 +18,16 @@ from goco_mpi.record import atomic_files
 
 N_LOOKS = 3
 """Looks before a directory is refused. Another rank of the job may move its files during one."""
-_OF_FILE_SYSTEM = ("lost+found", ".snapshot", ".nfs")
+_CHECKSUM = "[0-9a-f]" * 16
+_KINDS = {
+    ("run.json",): "a run",
+    ("fit.json",): "a fit",
+    ("loop.json",): "a training loop",
+    ("manifest.json", "chunks.npy"): "a shard store",
+    (f"runs/{_CHECKSUM}*",): "a sweep",
+    (f"experiments/{_CHECKSUM}.toml",): "a sweep",
+}
+"""The kinds of directories, by patterns that must all match."""
 
 
 @dataclass(frozen=True)
@@ -67,7 +76,7 @@ class DirectoryKind:
             elif path.name in self.folders or re.fullmatch(self.pattern, path.name):
                 yield path.name
 
-    def check(self, out: Path, force: bool, is_begun: bool = False) -> None:
+    def check(self, out: Path, force: bool) -> None:
         """Check that ``out`` may be written.
 
         Parameters
@@ -75,39 +84,37 @@ class DirectoryKind:
         out : Path
         force : bool
             Whether an earlier output of this kind may be replaced.
-        is_begun : bool
-            Whether the work for ``out`` has begun. The directory may then have foreign files without a marker.
 
         Raises
         ------
         InputError
-            If ``out`` has an output and ``force`` is False, is something else, or has a foreign file in the way.
+            If ``out`` has an output and ``force`` is False, is of another kind, or has a foreign file in the way.
         """
         for n_left in reversed(range(N_LOOKS)):
             try:
-                return self._check(out, force, is_begun)
+                return self._check(out, force)
             except InputError:
                 if not n_left:
                     raise
 
-    def _check(self, out: Path, force: bool, is_begun: bool) -> None:
+    def _check(self, out: Path, force: bool) -> None:
         option, other = f"{self.option} {str(out)!r}", f"Choose another {self.option}"
         try:
+            if out.exists() and not out.is_dir():
+                raise InputError(f"{option} exists, and is no directory. {other}.")
             reserved, own = list(self._reserved(out)), self.own(out)
-            is_begun = is_begun or any(out.glob(f"{atomic_files.FILLING_PREFIX}*/{self.marker}"))
-            is_foreign = out.exists() and not (out.is_dir() and (own or is_begun or _is_empty(out)))
+            if not own:
+                check_kind(out, self.marker, self.option)
         except OSError as error:
             raise InputError(f"{option} cannot be used: {error.strerror}. {other}.") from None
-        if is_foreign:
-            raise InputError(f"{option} exists, and is no {self.name}, which has a {self.marker} of goco. {other}.")
         if foreign := [name for name in reserved if name not in own]:
             raise in_the_way(out / foreign[0], self.option)
         if own and not force:
             raise InputError(f"The {self.name} {str(out)!r} exists. {other}, or replace it with --force.")
 
-    def check_before_work(self, out: Path, force: bool, is_begun: bool = False) -> None:
+    def check_before_work(self, out: Path, force: bool) -> None:
         """Do `check`, and write a trial file, so that a full disk is found before any work."""
-        self.check(out, force, is_begun)
+        self.check(out, force)
         check_writable(out, self.option)
 
     def writing(self, out: Path) -> AbstractContextManager[Path]:
@@ -115,15 +122,20 @@ class DirectoryKind:
         return atomic_files.atomic_directory(out, self.marker, self.own)
 
 
-def _is_empty(directory: Path) -> bool:
-    ignored = (*atomic_files.COMPANIONS, atomic_files.FILLING_PREFIX, *_OF_FILE_SYSTEM)
-    return all(path.name.startswith(ignored) or atomic_files.is_temporary(path) for path in directory.iterdir())
+def check_kind(out: Path, marker: str, option: str) -> None:
+    """Raise an ArgumentError if a directory is of another kind than those with this marker."""
+    for patterns, kind in _KINDS.items():
+        if marker not in patterns and all(found := [next(out.glob(pattern), None) for pattern in patterns]):
+            raise ArgumentError(
+                f"{option} {str(out)!r} is the directory of {kind}, as it has {str(found[0])!r}. Choose another "
+                f"{option.removesuffix(' =')}."
+            )
 
 
 def in_the_way(path: Path, option: str) -> ArgumentError:
     """Return the error for a foreign file that has the name of one of goco's."""
     return ArgumentError(
-        f"{str(path)!r} was not written by goco, which needs that name. Move it away, or choose another "
+        f"{str(path)!r} is not known as a file of goco, which needs that name. Move it away, or choose another "
         f"{option.removesuffix(' =')}."
     )
 

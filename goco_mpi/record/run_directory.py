@@ -35,7 +35,6 @@ from goco_mpi.core import metrics
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.linear.objectives import score_name
 from goco_mpi.record import command, data_identity
-from goco_mpi.record.checkpoint_files import directory_of, has_files
 from goco_mpi.record.endings import unfinished_text
 from goco_mpi.record.outcome import STACKED_BYTES, Outcome, TableRows, stores_one_row
 from goco_mpi.record.run_listing import FIRST_PARAMS as FIRST_PARAMS
@@ -191,9 +190,9 @@ def check_output(out: Path, force: bool) -> None:
     Raises
     ------
     InputError
-        If ``out`` exists and ``force`` is False, if it is not a run directory, or if it cannot be written.
+        If ``out`` exists and ``force`` is False, if it is of another kind, or if it cannot be written.
     """
-    RUN.check_before_work(out, force, is_begun=has_files(directory_of(out)))
+    RUN.check_before_work(out, force)
 
 
 def is_run(path: Path) -> bool:
@@ -212,7 +211,6 @@ def write_run(
     force: bool,
     check: Callable[[], None] = lambda: None,
     find_problem: Callable[[dict[str, Any]], str | None] | None = None,
-    is_checked: bool = False,
 ) -> dict[str, Any]:
     """Write a run directory. The files of an earlier run are replaced when the new ones are complete; all others stay.
 
@@ -229,8 +227,6 @@ def write_run(
         Called right before that. If it raises an error, nothing is replaced.
     find_problem : callable (result) -> str or None, optional
         Gives the entry ``problem`` of a final result, by which job scripts judge it.
-    is_checked : bool
-        Whether `check_output` has passed before the run. Foreign files may have appeared since.
 
     Returns
     -------
@@ -244,10 +240,7 @@ def write_run(
     RunError
         If it cannot be written. An earlier run directory then stays unchanged.
     """
-    if is_checked:
-        RUN.check(out, force, is_begun=True)
-    else:
-        check_output(out, force)
+    RUN.check(out, force)
     loss_start, reference = outcome.first_loss, outcome.reference_loss
     history = [
         {**row, "suboptimality": _suboptimality(row["loss"], reference, outcome.loss_optimum)}

@@ -405,7 +405,7 @@ def test_earlier_run_is_detected_before_training(experiment: Path, mpiexec: list
     # With so many rounds the test ends in time only if the command fails before the first one.
     settings = ["--set", f"rounds={10**9}", "--out", out]
     ended = run(*mpiexec, "-n", "3", *GOCO, "run", experiment, *settings, cwd=experiment.parent)
-    assert "is no run directory" in one_error_line(ended, 2)
+    assert "run.json' is not known as a file of goco" in one_error_line(ended, 2)
     assert content(out) == {"run.json": b"an earlier run"}
 
 

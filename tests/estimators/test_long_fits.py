@@ -99,7 +99,6 @@ def test_a_directory_with_anything_else_stays_unchanged(tmp_path):
         (LogisticRegression(out=out, C=2.0), Y, "C = 1.0 instead of C = 2.0"),
         (LogisticRegression(out=out), Y[::-1], "data of checksum"),
         (LogisticRegression(out=out), Y, "is damaged. Delete it"),
-        (LogisticRegression(out=tmp_path), Y, "has other files"),
         (LogisticRegression(out=out / "fit.json"), Y, "cannot be written"),
     ]:
         with pytest.raises(ValueError, match=message):

@@ -194,9 +194,9 @@ class RunDirectory(OutputDirectory):
         def write(outcome: Outcome) -> dict[str, Any]:
             of_job = {**environment, "job": self.claim.token, **self._point.origin}
             judge = partial(find_problem, config, out=path)
-            is_begun = bool(outcome.absent) and not (path / "run.json").exists()  # by a frozen rank
-            replaces = self.force or self.resume or is_begun or self._result_of_job() is not None
-            return write_run(path, config, of_job, outcome, replaces, check_all, judge, is_checked=True)
+            is_half_written = bool(outcome.absent) and not (path / "run.json").exists()  # by a frozen rank
+            replaces = self.force or self.resume or is_half_written or self._result_of_job() is not None
+            return write_run(path, config, of_job, outcome, replaces, check_all, judge)
 
         self._session.stop_if_excluded()
         try:

@@ -58,7 +58,8 @@ def _name(file: Path) -> str:
 def is_sweep(path: Path) -> bool:
     """Return whether a directory is that of a sweep, also before its first run has begun."""
     has_members = any((path / "experiments").glob(f"{'[0-9a-f]' * 16}.toml"))
-    return (path / RESULTS).exists() or (path / "runs").is_dir() or has_members
+    has_sweep_names = (path / RESULTS).exists() or (path / "runs").is_dir() or has_members
+    return has_sweep_names and not (path / "run.json").exists()  # a user may add these names to a run directory
 
 
 def check_replaceable(path: Path, kind: str, is_own: Callable[[Path], bool]) -> None:
