@@ -36,7 +36,7 @@ from goco_mpi.errors import DISK_FAULTS, ArgumentError, InputError
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record.atomic_files import atomic_file, cancel_files, is_plain_file, refresh, write_trial
 from goco_mpi.record.flatten import restore
-from goco_mpi.record.own_files import check_kind, in_the_way
+from goco_mpi.record.own_files import check_kind, in_the_way, without_marker
 from goco_mpi.record.run_directory import PREPARATION
 
 FILE, CHECKPOINT, MODEL = "fit.json", "checkpoint.npz", "model.npz"
@@ -163,9 +163,7 @@ def earlier_fit(out: Path, record: FitRecord) -> FitRecord | None:
         If ``out`` cannot be used, is damaged, is of another kind, or has another fit.
     """
     try:
-        earlier = read(out) if is_fit(out) else None  # a fit without any progress is replaced, but no other file
-        if earlier is None:
-            check_kind(out, FILE, "out =")
+        earlier = _own_record(out)  # a fit without any progress is replaced, but no other file
         _check_own_files(out)
         if not _has_progress(out):
             earlier = None
@@ -176,6 +174,19 @@ def earlier_fit(out: Path, record: FitRecord) -> FitRecord | None:
     except OSError as error:
         raise _unusable(out, error) from None
     return earlier
+
+
+def _own_record(out: Path) -> FitRecord | None:
+    """Return the record in a directory; None if it has no file of a fit. Raise an InputError for other files."""
+    names = [name for name in (CHECKPOINT, MODEL, PREPARATION, FILE) if os.path.lexists(out / name)]
+    if is_fit(out):
+        with contextlib.suppress(ValueError, msgspec.DecodeError):
+            return _checked(out, _decode(out))
+    else:
+        check_kind(out, FILE, "out =")
+    if names:
+        raise without_marker(out, names, FILE, "directory")
+    return None
 
 
 def _check_own_files(out: Path) -> None:
@@ -290,7 +301,7 @@ def write(
         refresh(out)
         stage = record.stage if model is None or name == FILE else record.stage[:2]  # all ranks have the same model
         with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
-            stored = msgspec.json.decode((out / FILE).read_bytes(), type=FitRecord)
+            stored = _decode(out)
             if stored.token != record.token:
                 raise ArgumentError(f"out = {str(out)!r} has another fit.")
             if stored.stage >= stage:
@@ -352,9 +363,16 @@ def _read_arrays(path: Path) -> dict[str, NDArray[Any]]:
 def read(out: Path) -> FitRecord:
     """Read the record of a fit, or raise an InputError if it is damaged or of another version."""
     try:
-        record = msgspec.json.decode((out / FILE).read_bytes(), type=FitRecord)
+        return _checked(out, _decode(out))
     except _DAMAGE as error:
         raise InputError(f"{str(out / FILE)!r} is damaged: {error}.") from None
+
+
+def _decode(out: Path) -> FitRecord:
+    return msgspec.json.decode((out / FILE).read_bytes(), type=FitRecord)
+
+
+def _checked(out: Path, record: FitRecord) -> FitRecord:
     if record.schema_version != SCHEMA_VERSION:
         raise InputError(f"{str(out / FILE)!r} has schema version {record.schema_version}. Use a newer goco_mpi.")
     return record

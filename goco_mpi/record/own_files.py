@@ -108,6 +108,8 @@ class DirectoryKind:
         except OSError as error:
             raise InputError(f"{option} cannot be used: {error.strerror}. {other}.") from None
         if foreign := [name for name in reserved if name not in own]:
+            if not own and self.marker not in foreign:
+                raise without_marker(out, foreign, self.marker, self.option)
             raise in_the_way(out / foreign[0], self.option)
         if own and not force:
             raise InputError(f"The {self.name} {str(out)!r} exists. {other}, or replace it with --force.")
@@ -137,6 +139,15 @@ def in_the_way(path: Path, option: str) -> ArgumentError:
     return ArgumentError(
         f"{str(path)!r} is not known as a file of goco, which needs that name. Move it away, or choose another "
         f"{option.removesuffix(' =')}."
+    )
+
+
+def without_marker(out: Path, names: Collection[str], marker: str, option: str) -> ArgumentError:
+    """Return the error for files that have names of goco's, in a directory whose marker is missing or damaged."""
+    listed = ", ".join(sorted({name.partition("/")[0] for name in names}))
+    return ArgumentError(
+        f"{str(out)!r} has {listed}, but no intact {marker} that shows whether goco has written them. goco needs these "
+        f"names. Move the files away, or choose another {option.removesuffix(' =')}."
     )
 
 

@@ -82,6 +82,10 @@ HISTORY = (
 T = TypeVar("T")
 
 
+class DamagedRunError(InputError):
+    """The files of a run directory are damaged. Its checkpoints may be intact."""
+
+
 @dataclass(frozen=True, eq=False)
 class RunRecord:
     """The content of a run directory.
@@ -402,7 +406,7 @@ def read_run(path: Path) -> RunRecord:
     except OSError as error:
         raise InputError(f"{str(path)!r} is not a run directory: {error.filename}: {error.strerror}.") from None
     except (ValueError, TypeError) as error:
-        raise InputError(f"{str(path)!r} is damaged: {error}.") from None
+        raise DamagedRunError(f"{str(path)!r} is damaged: {error}.") from None
     run["environment"] = command.without_arguments_of_programs(run["environment"])
     return RunRecord(path, run, history, ranks)
 

@@ -110,18 +110,28 @@ def finished_point(out: Path, config: RunConfig, n_ranks: int) -> ResumePoint | 
     """Return the end of the run, if the run directory has the final result of this experiment.
 
     None if ``rounds`` or ``[stop]`` now ask for more than the recorded run, and for another experiment, for which
-    `find_resume_point` raises an error.
+    `find_resume_point` raises an error. Also None if the record is damaged, but a checkpoint is intact.
     """
     if not (out / "run.json").exists():
         return None
-    from goco_mpi.record.run_directory import read_run
+    from goco_mpi.record.run_directory import DamagedRunError, read_run
 
-    run = read_run(out).run
+    directory = checkpoint_files.directory_of(out)
+    try:
+        run = read_run(out).run
+    except DamagedRunError as error:
+        if not any(map(resumable.has_state, resumable.resumable_checkpoints(directory))):
+            raise InputError(
+                f"{error} No checkpoint is intact either. Restore the files from a backup, or start from the beginning "
+                "with --force instead of --resume."
+            ) from None
+        notify(f"{error} The run resumes from its checkpoints, and writes a new record")
+        return None
     try:
         _check_recorded_run(out, run, config, n_ranks)
     except InputError:
         return None
-    directory, data = checkpoint_files.directory_of(out), identity_in(run)
+    data = identity_in(run)
     if not _is_final(run, config) or _has_checkpoints_of_others(directory, data):
         return None
     return ResumePoint(directory, data=data, is_finished=True)
@@ -310,9 +320,12 @@ def _new_run(error: OtherRanksError, out: Path, n_ranks: int) -> InputError:
     newest = resumable.resumable_checkpoints(directory)[:1]
     has_newest = result.exists() and all(one.path.stat().st_mtime <= result.stat().st_mtime for one in newest)
     if has_newest and newest:
-        from goco_mpi.record.run_directory import read_run
+        from goco_mpi.record.run_directory import DamagedRunError, read_run
 
-        has_newest = not read_run(out).run["result"].get("provisional")  # which has the parameters of one rank
+        try:
+            has_newest = not read_run(out).run["result"].get("provisional")  # which has the parameters of one rank
+        except DamagedRunError:
+            has_newest = False
     source = str(out if has_newest else directory)
     call = f"train(..., out={new!r}, warm_start={source!r})"
     if command.words is not None:
