@@ -22,7 +22,7 @@ import secrets
 import time
 import zipfile
 from collections.abc import Callable
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -37,7 +37,7 @@ from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record.atomic_files import atomic_file, cancel_files, is_plain_file, refresh, write_trial
 from goco_mpi.record.flatten import restore
 from goco_mpi.record.own_files import check_kind, in_the_way, without_marker
-from goco_mpi.record.run_directory import PREPARATION
+from goco_mpi.record.run_listing import PREPARATION, PREPARATION_ARRAYS, has_only_arrays
 
 FILE, CHECKPOINT, MODEL = "fit.json", "checkpoint.npz", "model.npz"
 SCHEMA_VERSION = 1
@@ -191,19 +191,15 @@ def _own_record(out: Path) -> FitRecord | None:
 
 def _check_own_files(out: Path) -> None:
     """Raise an InputError if a file has the name of one of a fit, but was not written by a fit."""
-    known = {MODEL: {"table"}, PREPARATION: {one.name for one in fields(Preparation)}}
+    known = {MODEL: "table", PREPARATION: PREPARATION_ARRAYS}
     for name in (FILE, CHECKPOINT, MODEL, PREPARATION):
         if not os.path.lexists(path := out / name):
             continue
         if not is_plain_file(path):
             raise in_the_way(path, "directory")
-        if name in known:
-            try:
-                with zipfile.ZipFile(path) as archive:
-                    is_own = {one.removesuffix(".npy") for one in archive.namelist()} <= known[name]
-            except (zipfile.BadZipFile, ValueError, NotImplementedError):
-                is_own = False
-            if not is_own and not (is_fit(out) and read(out).ranks):  # a fit that has ended has written both
+        if name in known and not has_only_arrays(path, known[name]):
+            is_damaged = not zipfile.is_zipfile(path) and is_fit(out) and read(out).ranks  # an ended fit has written it
+            if not is_damaged:
                 raise in_the_way(path, "directory")
 
 
