@@ -192,8 +192,8 @@ class CheckpointFiles:
         """Protect exactly these checkpoints from deletion."""
         self._protected = {checkpoint.path.name for checkpoint in checkpoints}
 
-    def check_writable(self, rank: int) -> None:
-        """Create the directory and check that this rank can write to it, before the first round.
+    def check_writable(self) -> None:
+        """Check before the first round that this rank can write checkpoints. No directory is created.
 
         Raises
         ------
@@ -201,7 +201,8 @@ class CheckpointFiles:
             If a file cannot be written.
         """
         try:
-            self.directory.mkdir(parents=True, exist_ok=True)
+            if self.directory.is_symlink():
+                self.directory.stat()  # its target would not be created
             write_trial(self.directory)
         except OSError as error:
             raise InputError(

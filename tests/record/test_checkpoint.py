@@ -254,10 +254,10 @@ def test_unwritable_directory_is_refused_at_once(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("in the way")
     for directory in (tmp_path / "file", tmp_path / "file" / "run.checkpoints"):
         with pytest.raises(InputError, match="cannot be written"):
-            files(directory, 1).check_writable(0)
+            files(directory, 1).check_writable()
     assert names(tmp_path) == ["file"]
-    files(tmp_path / "new", 1).check_writable(0)
-    assert names(tmp_path / "new") == []
+    files(tmp_path / "new", 1).check_writable()
+    assert names(tmp_path) == ["file"]
 
 
 def test_full_disk_keeps_last_complete_checkpoint(tmp_path: Path) -> None:

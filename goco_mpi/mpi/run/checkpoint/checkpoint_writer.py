@@ -36,11 +36,15 @@ def periods_of(config: RunConfig) -> CheckpointConfig:
 
 
 def check_checkpoints(config: RunConfig, files: CheckpointFiles, rank: int, state: State | None) -> None:
-    """Raise an `InputError` if a rank cannot write the checkpoints that were asked for. One rank gives its state."""
-    if config.checkpoint != CheckpointConfig():
-        if state is not None:
-            check_storable(state)
-        files.check_writable(rank)
+    """Raise an `InputError` if a rank cannot write checkpoints. The root gives its state.
+
+    Without a key of ``[checkpoint]`` only the root checks its disk, as other nodes may not see it.
+    """
+    is_asked_for = config.checkpoint != CheckpointConfig()
+    if is_asked_for and state is not None:
+        check_storable(state)
+    if is_asked_for or state is not None:
+        files.check_writable()
 
 
 def check_storable(state: State) -> None:
