@@ -35,9 +35,14 @@ class FileKind:
 
     def check(self, path: Path) -> None:
         """Raise an InputError if a file cannot be written, or would replace a foreign one. Call it before the work."""
+        self.check_replaceable(path)
+        with self._as_input_error(path):
+            write_trial(resolve(path).parent)
+
+    def check_replaceable(self, path: Path) -> None:
+        """Raise an InputError if a foreign file is at a path."""
         with self._as_input_error(path):
             self._check_content(path)
-            write_trial(resolve(path).parent)
 
     def _check_content(self, path: Path) -> None:
         if not path.exists():

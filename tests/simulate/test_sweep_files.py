@@ -1,6 +1,8 @@
 """A sweep resumes its stopped members, and replaces only the files that it has written."""
 
+import csv
 import json
+import shutil
 import signal
 import subprocess
 import sys
@@ -43,7 +45,7 @@ def test_a_foreign_table_is_kept(options, capsys):
     before = contents()
     code = main(["sweep", "s.toml", "--out=out", "--mpiexec=false", *options])
     assert contents() == before
-    assert options or (code == 2 and "is not the table of a sweep" in capsys.readouterr().err)
+    assert options or (code == 2 and "as its own table of a sweep" in capsys.readouterr().err)
 
 
 @pytest.mark.parametrize("options", [["--mpiexec=false"], ["--member=1"]])
@@ -54,7 +56,7 @@ def test_an_edited_experiment_of_a_member_is_kept(options, edit, capsys):
     Path("out/runs").mkdir()
     before = contents()
     assert main(["sweep", "s.toml", "--out=out", *options]) == 2
-    assert "is not the experiment file of a sweep" in capsys.readouterr().err
+    assert "as its own experiment file of a sweep" in capsys.readouterr().err
     assert contents() == before
 
 
@@ -110,3 +112,8 @@ def test_a_stopped_or_killed_member_resumes(mpiexec, tmp_path, number):
     (resumed,), (whole,) = (Path(out).glob("runs/*/params.npy") for out in ("out", "whole"))
     assert json.loads(resumed.with_name("run.json").read_text())["result"]["stopped_by"] == "rounds"
     np.testing.assert_array_equal(np.load(resumed), np.load(whole))
+    row = next(csv.DictReader(Path("out/results.csv").read_text().splitlines()))
+    assert (row["status"], "history lacks" in row["reason"]) == ("done", number == signal.SIGKILL)
+    assert main(["report", "out"]) == 0
+    shutil.rmtree(resumed.parent)
+    assert sweep("out") == (0, all_calls)

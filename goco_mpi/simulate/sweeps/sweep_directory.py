@@ -10,13 +10,10 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from goco_mpi.errors import InputError
 from goco_mpi.simulate.sweeps.sweep_file import RESULTS, Member, Sweep, read_sweep
 
 
@@ -60,16 +57,6 @@ def is_sweep(path: Path) -> bool:
     has_members = any((path / "experiments").glob(f"{'[0-9a-f]' * 16}.toml"))
     has_sweep_names = (path / RESULTS).exists() or (path / "runs").is_dir() or has_members
     return has_sweep_names and not (path / "run.json").exists()  # a user may add these names to a run directory
-
-
-def check_replaceable(path: Path, kind: str, is_own: Callable[[Path], bool]) -> None:
-    """Raise an `InputError` if something is at a path that is not a file of this ``kind`` from a sweep."""
-    if not os.path.lexists(path):
-        return
-    with contextlib.suppress(OSError, InputError, TypeError, AttributeError):  # foreign content may have any form
-        if path.is_file() and not path.is_symlink() and (not path.stat().st_size or is_own(path)):
-            return
-    raise InputError(f"{str(path)!r} exists, and is not the {kind} of a sweep. Move it, or choose another --out.")
 
 
 def run_directory(out: Path, member: Member, n_ranks: int | None = None) -> Path:

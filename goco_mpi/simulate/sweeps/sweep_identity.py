@@ -18,6 +18,9 @@ from goco_mpi.core.methods.allreduce import AllreduceOptions
 from goco_mpi.core.methods.goco import GocoOptions, age_grows
 from goco_mpi.core.methods.options import ScheduleOptions, owner_of, schedule_keys
 
+UNSET_SUM_WAIT_S = 3600.0
+"""The value in a checksum for a ``stop.sum_wait_s`` that is not set. It must never change, not even with the default:
+sweeps would no longer find their stored runs."""
 ADDED_KEYS = (
     (
         *("inject.per_copy", "method.momentum", "data.table_rules", "data.groups", "data.time", "data.backslashes"),
@@ -50,7 +53,7 @@ def identities(config: RunConfig, n_ranks: int, mode: str) -> list[str]:
     tables, defaults, found = to_dict(with_rates(config, has_time=False)), to_dict(RunConfig()), []
     del tables["check"]
     if config.switches.has_timeout_in_checksum and config.method.kind != "lbfgs":
-        tables["stop"]["sum_wait_s"] = config.stop.sum_wait_s or 3600.0
+        tables["stop"]["sum_wait_s"] = config.stop.sum_wait_s or UNSET_SUM_WAIT_S
     defaults["method"] = {"average": False, "tolerance": None, "preconditioned": False}
     if owner_of(config.method, "momentum") in (GocoOptions, AllreduceOptions):  # others have always had a momentum
         defaults["method"]["momentum"] = 0.0

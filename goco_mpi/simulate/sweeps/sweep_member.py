@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 from goco_mpi.config.reading import read_toml, recorded_config
 from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.config.toml_text import inline
 from goco_mpi.errors import InputError, RunError
-from goco_mpi.record.atomic_files import atomic_file
-from goco_mpi.simulate.sweeps.sweep_directory import check_replaceable
+from goco_mpi.record.output_file import FileKind
 from goco_mpi.simulate.sweeps.sweep_file import Member
 from goco_mpi.simulate.sweeps.sweep_identity import identities
 
@@ -53,8 +53,7 @@ def write_experiment(out: Path, member: Member) -> Path:
     assert member.config is not None
     path = checked_experiment_path(out, member)
     try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        with atomic_file(path) as file:
+        with _experiment_kind(member).opened(path) as file:
             file.write(to_toml(member.config).encode())
     except OSError as error:
         raise RunError(f"{str(path)!r} cannot be written: {error.strerror}. Choose another --out.") from None
@@ -63,17 +62,22 @@ def write_experiment(out: Path, member: Member) -> Path:
 
 def checked_experiment_path(out: Path, member: Member) -> Path:
     """Return the path of a member's experiment file, or raise an `InputError` if a foreign or edited file is there."""
-
-    def is_own(path: Path) -> bool:
-        assert member.config is not None
-        if (text := path.read_bytes()) == to_toml(member.config).encode():
-            return True
-        tables = read_toml(path, "experiment")  # an earlier release may have written other keys
-        is_unedited = text == _as_toml(tables).encode()
-        return is_unedited and member.identity in identities(recorded_config(tables), member.workers, "mpi")
-
-    check_replaceable(path := out / "experiments" / f"{member.identity}.toml", "experiment file", is_own)
+    _experiment_kind(member).check_replaceable(path := out / "experiments" / f"{member.identity}.toml")
     return path
+
+
+def _experiment_kind(member: Member) -> FileKind:
+    def is_own(file: BinaryIO) -> bool:
+        assert member.config is not None
+        if (text := file.read()) == to_toml(member.config).encode():
+            return True
+        with contextlib.suppress(InputError, TypeError, AttributeError):  # foreign content may have any form
+            tables = read_toml(Path(file.name), "experiment")  # an earlier release may have written other keys
+            is_unedited = text == _as_toml(tables).encode()
+            return is_unedited and member.identity in identities(recorded_config(tables), member.workers, "mpi")
+        return False
+
+    return FileKind("experiment file of a sweep", "--out", is_own)
 
 
 def to_toml(config: RunConfig) -> str:

@@ -28,16 +28,16 @@ import numpy as np
 
 from goco_mpi.errors import GocoError, InputError, RunError, advice_for
 from goco_mpi.record import checkpoint_files, resumable
-from goco_mpi.record.atomic_files import atomic_file
 from goco_mpi.record.endings import ASKED_TO_STOP
 from goco_mpi.record.outcome import Outcome
+from goco_mpi.record.output_file import FileKind
 from goco_mpi.record.own_files import check_writable
 from goco_mpi.record.problems import find_problem
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run, write_run
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 from goco_mpi.simulate.sweeps.same_models import check_same_models
-from goco_mpi.simulate.sweeps.sweep_directory import check_replaceable, run_directory, scaling_sizes
+from goco_mpi.simulate.sweeps.sweep_directory import run_directory, scaling_sizes
 from goco_mpi.simulate.sweeps.sweep_file import DONE, FAILED, MISSING, OWN_COLUMNS, RESULTS, Member, Sweep, text
 from goco_mpi.simulate.sweeps.sweep_member import checked_experiment_path, write_experiment
 from goco_mpi.simulate.thread_limit import limited_threads
@@ -45,6 +45,7 @@ from goco_mpi.simulate.thread_limit import limited_threads
 MPIEXEC_EXIT_S = 20.0
 """Time that an interrupted mpiexec has to end its ranks."""
 _HEADER = re.compile(f"member,variant,(.*,)?ranks,seed,run,status,reason,{','.join(HISTORY)}\r?\n".encode())
+_TABLE = FileKind("table of a sweep", "--out", lambda file: bool(_HEADER.fullmatch(file.readline(1 << 20))))
 
 Ended = Callable[[Member, str], None]
 """(member, error message or empty) -> None, called when a member has ended"""
@@ -83,7 +84,7 @@ def run_sweep(
         raise InputError(f"--out {str(out)!r} is not the directory of a sweep: it has no runs/. Choose another --out.")
     if scaling_sizes(out, sweep):
         raise InputError(f"{str(out)!r} has the runs of a scaling study. Add --collect, or choose another --out.")
-    _check_table(out / RESULTS)
+    _TABLE.check_replaceable(out / RESULTS)
     pending: dict[str, Member] = {}
     finished = []
     for member in sweep.members:
@@ -178,8 +179,17 @@ def _record(out: Path, member: Member, n_ranks: int | None = None) -> RunRecord 
 
 
 def _warning(record: RunRecord | None) -> str:
-    """Return why the result of a run is in doubt, or an empty text."""
-    return "" if record is None else f"{record.unfinished} {record.bias}".strip()
+    """Return why the result or the history of a run is in doubt, or an empty text."""
+    return "" if record is None else " ".join(filter(None, (record.unfinished, record.bias, _missing_rows(record))))
+
+
+def _missing_rows(record: RunRecord) -> str:
+    """Return a sentence on the rows of the history that a crashed job has not written, or an empty text."""
+    result, first = record.run["result"], int(record.history["round"][0])
+    rounds = [first] * bool(first and result.get("resumed_from")) + result.get("rows_missing_before", [])
+    if not rounds:
+        return ""
+    return f"The run was resumed, and its history lacks rows before round {', '.join(map(str, rounds))}."
 
 
 def _failure(member: Member, record: RunRecord | None) -> str:
@@ -341,16 +351,6 @@ def _cell(value: np.float64) -> float | int | None:
     return int(number) if number.is_integer() and abs(number) < 2**53 else number
 
 
-def _check_table(path: Path) -> None:
-    """Raise an `InputError` if a foreign file is in the place of the table. Its first line decides."""
-
-    def is_own(path: Path) -> bool:
-        with path.open("rb") as file:
-            return bool(_HEADER.fullmatch(file.readline(1 << 20)))
-
-    check_replaceable(path, "table", is_own)
-
-
 def _has_results(path: Path) -> bool:
     with contextlib.suppress(OSError):
         return f",{DONE},".encode() in path.read_bytes()
@@ -358,13 +358,12 @@ def _has_results(path: Path) -> bool:
 
 
 def _write_table(path: Path, rows: Sequence[dict[str, Any]]) -> None:
-    _check_table(path)
     text = io.StringIO(newline="")
     writer = csv.DictWriter(text, fieldnames=list(rows[0]))
     writer.writeheader()
     writer.writerows(rows)
     try:
-        with atomic_file(path) as file:
+        with _TABLE.opened(path) as file:
             file.write(text.getvalue().encode())
     except OSError as error:
         raise RunError(f"{str(path)!r} cannot be written: {error.strerror}. Choose another --out.") from None
