@@ -48,10 +48,14 @@ def is_in_record(out: Path, checkpoint: CompleteCheckpoint) -> bool:
     except InputError:
         return False
     environment = record.run["environment"]
-    if environment.get("simulated") or environment.get(FIRST_JOB, environment.get("job")) != first_job(checkpoint.document):
+    if environment.get("simulated") or environment.get(FIRST_JOB, environment.get("job")) != first_job(
+        checkpoint.document
+    ):
         return False
     is_same_job = environment.get("job") is not None and environment["job"] == checkpoint.document.get("job")
-    return is_same_job or bool(checkpoint.newest_round <= max(record.history["round"][-1], *record.run["result"]["rounds"]))
+    return is_same_job or bool(
+        checkpoint.newest_round <= max(record.history["round"][-1], *record.run["result"]["rounds"])
+    )
 
 
 def with_histories(out: Path, checkpoints: Sequence[CompleteCheckpoint]) -> tuple[CompleteCheckpoint, ...]:

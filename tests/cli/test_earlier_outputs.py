@@ -203,7 +203,7 @@ def test_files_without_their_record_are_all_named(capsys):
     Path("out/run.json").unlink()
     assert is_refused(f"{RUN} --resume")
     said = capsys.readouterr().err
-    assert "no run.json" in said and all(path.name in said for path in Path("out").iterdir())
+    assert "no intact run.json" in said and all(path.name in said for path in Path("out").iterdir())
 
 
 @pytest.mark.parametrize("damage", [lambda file: os.truncate(file, 50), os.unlink])
@@ -211,7 +211,7 @@ def test_a_fit_without_its_record_names_the_remedy(damage):
     fit()
     damage("out/fit.json")
     before = stored()
-    with pytest.raises(InputError, match=r"checkpoint\.npz, model\.npz.* no intact fit\.json.* Move"):
+    with pytest.raises(InputError, match=r"checkpoint\.npz, .*model\.npz.* no intact fit\.json.* Move"):
         fit()
     assert stored() == before
 
