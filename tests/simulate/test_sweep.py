@@ -445,5 +445,5 @@ def test_an_unwritable_table_is_an_error(tmp_path: Path) -> None:
     out = tmp_path / "out"
     (out / "runs").mkdir(parents=True)
     (out / "results.csv").mkdir()
-    with pytest.raises(InputError, match=r"results.csv.*--out"):
+    with pytest.raises(InputError, match=r"--out.*results.csv.*Is a directory"):
         run(sweep_of(tmp_path, "[base]\n" + BASE), out)
