@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from goco_mpi.errors import InputError
-from goco_mpi.record.checkpoint_files import CompleteCheckpoint
+from goco_mpi.record.checkpoint_files import MAY_CHANGE, CompleteCheckpoint
 from goco_mpi.record.outcome import Outcome, TableRows
 
 FIRST_JOB = "first_job"
@@ -47,15 +47,18 @@ def is_in_record(out: Path, checkpoint: CompleteCheckpoint) -> bool:
         record = read_run(out)
     except InputError:
         return False
-    environment = record.run["environment"]
-    if environment.get("simulated") or environment.get(FIRST_JOB, environment.get("job")) != first_job(
-        checkpoint.document
-    ):
+    run, environment, document = record.run, record.run["environment"], checkpoint.document
+    if environment.get("simulated"):
         return False
-    is_same_job = environment.get("job") is not None and environment["job"] == checkpoint.document.get("job")
-    return is_same_job or bool(
-        checkpoint.newest_round <= max(record.history["round"][-1], *record.run["result"]["rounds"])
-    )
+    if "job" in document and environment.get("job") == document["job"]:
+        return True
+    if "files" in run:
+        is_same_run = environment.get(FIRST_JOB, environment.get("job")) == first_job(document)
+    else:  # the records of earlier releases may not name their jobs
+        is_same_run = all(
+            run["config"].get(key) == table for key, table in document["config"].items() if key not in MAY_CHANGE
+        )
+    return is_same_run and bool(checkpoint.newest_round <= max(record.history["round"][-1], *run["result"]["rounds"]))
 
 
 def with_histories(out: Path, checkpoints: Sequence[CompleteCheckpoint]) -> tuple[CompleteCheckpoint, ...]:

@@ -231,3 +231,13 @@ def test_a_fit_replaces_a_damaged_model_but_no_foreign_one():
 def test_default_checkpoints_are_checked_before_the_rounds(make, capsys):
     make(Path("out.checkpoints"))
     assert is_refused(RUN) and "Checkpoints cannot be written" in capsys.readouterr().err
+
+
+def test_an_old_record_knows_its_checkpoints_by_the_experiment():
+    stop()
+    run = json.loads((file := Path("out/run.json")).read_text())
+    del run["files"], run["environment"]["job"]
+    file.write_text(json.dumps(run | {"config": run["config"] | {"seed": 9}}))
+    assert is_refused(f"{SIMULATE} --force")
+    file.write_text(json.dumps(run))
+    assert goco(f"{SIMULATE} --force") == 0
