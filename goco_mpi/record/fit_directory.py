@@ -22,7 +22,7 @@ import secrets
 import time
 import zipfile
 from collections.abc import Callable
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -34,10 +34,10 @@ from numpy.typing import NDArray
 from goco_mpi.config.switches import BY_ALL_ROWS, BY_FIRST_ROWS, TABLE_RULES
 from goco_mpi.errors import DISK_FAULTS, ArgumentError, InputError
 from goco_mpi.linear.preparation import Preparation
-from goco_mpi.record.atomic_files import atomic_file, cancel_files, is_plain_file, refresh, resolve, write_trial
+from goco_mpi.record.atomic_files import atomic_file, cancel_files, is_plain_file, refresh, write_trial
 from goco_mpi.record.flatten import restore
-from goco_mpi.record.own_files import in_the_way
-from goco_mpi.record.run_directory import PREPARATION
+from goco_mpi.record.own_files import check_kind, in_the_way, without_marker
+from goco_mpi.record.run_listing import PREPARATION, PREPARATION_ARRAYS, has_only_arrays
 
 FILE, CHECKPOINT, MODEL = "fit.json", "checkpoint.npz", "model.npz"
 SCHEMA_VERSION = 1
@@ -160,39 +160,46 @@ def earlier_fit(out: Path, record: FitRecord) -> FitRecord | None:
     Raises
     ------
     InputError
-        If ``out`` cannot be used, is damaged, or has anything but this fit.
+        If ``out`` cannot be used, is damaged, is of another kind, or has another fit.
     """
     try:
-        earlier = read(out) if is_fit(out) else None  # a fit without any progress is replaced, but no other file
-        if earlier is None and out.is_dir() and {path.name for path in out.glob("[!.]*")} - {"lost+found"}:
-            raise ArgumentError(f"out = {str(out)!r} has other files than those of a fit. Choose another directory.")
+        earlier = _own_record(out)  # a fit without any progress is replaced, but no other file
         _check_own_files(out)
         if not _has_progress(out):
             earlier = None
         if earlier is not None:
             _check_same(out, earlier, record)
         if earlier is None or not earlier.ranks:  # a finished fit is also loaded from a full disk
-            write_trial(next(one for one in (resolve(out), *resolve(out).parents) if one.exists()))
+            write_trial(out)
     except OSError as error:
         raise _unusable(out, error) from None
     return earlier
 
 
+def _own_record(out: Path) -> FitRecord | None:
+    """Return the record in a directory; None if it has no file of a fit. Raise an InputError for other files."""
+    names = [name for name in (CHECKPOINT, MODEL, PREPARATION, FILE) if os.path.lexists(out / name)]
+    if is_fit(out):
+        with contextlib.suppress(ValueError, msgspec.DecodeError):
+            return _checked(out, _decode(out))
+    else:
+        check_kind(out, FILE, "out =")
+    if names:
+        raise without_marker(out, names, FILE, "directory")
+    return None
+
+
 def _check_own_files(out: Path) -> None:
     """Raise an InputError if a file has the name of one of a fit, but was not written by a fit."""
-    known = {MODEL: {"table"}, PREPARATION: {one.name for one in fields(Preparation)}}
+    known = {MODEL: "table", PREPARATION: PREPARATION_ARRAYS}
     for name in (FILE, CHECKPOINT, MODEL, PREPARATION):
         if not os.path.lexists(path := out / name):
             continue
         if not is_plain_file(path):
             raise in_the_way(path, "directory")
-        if name in known:
-            try:
-                with zipfile.ZipFile(path) as archive:
-                    is_own = {one.removesuffix(".npy") for one in archive.namelist()} <= known[name]
-            except (zipfile.BadZipFile, ValueError, NotImplementedError):
-                is_own = False
-            if not is_own and not (is_fit(out) and read(out).ranks):  # a fit that has ended has written both
+        if name in known and not has_only_arrays(path, known[name]):
+            is_damaged = not zipfile.is_zipfile(path) and is_fit(out) and read(out).ranks  # an ended fit has written it
+            if not is_damaged:
                 raise in_the_way(path, "directory")
 
 
@@ -290,7 +297,7 @@ def write(
         refresh(out)
         stage = record.stage if model is None or name == FILE else record.stage[:2]  # all ranks have the same model
         with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
-            stored = msgspec.json.decode((out / FILE).read_bytes(), type=FitRecord)
+            stored = _decode(out)
             if stored.token != record.token:
                 raise ArgumentError(f"out = {str(out)!r} has another fit.")
             if stored.stage >= stage:
@@ -352,9 +359,16 @@ def _read_arrays(path: Path) -> dict[str, NDArray[Any]]:
 def read(out: Path) -> FitRecord:
     """Read the record of a fit, or raise an InputError if it is damaged or of another version."""
     try:
-        record = msgspec.json.decode((out / FILE).read_bytes(), type=FitRecord)
+        return _checked(out, _decode(out))
     except _DAMAGE as error:
         raise InputError(f"{str(out / FILE)!r} is damaged: {error}.") from None
+
+
+def _decode(out: Path) -> FitRecord:
+    return msgspec.json.decode((out / FILE).read_bytes(), type=FitRecord)
+
+
+def _checked(out: Path, record: FitRecord) -> FitRecord:
     if record.schema_version != SCHEMA_VERSION:
         raise InputError(f"{str(out / FILE)!r} has schema version {record.schema_version}. Use a newer goco_mpi.")
     return record
