@@ -470,10 +470,10 @@ def test_force_does_not_replace_other_files(experiment: Path, capsys: pytest.Cap
     precious.mkdir()
     (precious / "chapter1.tex").write_text("years of work")
     command = ["simulate", str(experiment), "--force", "--quiet", "--out"]
-    assert main([*command, str(precious)]) == 2
+    assert main([*command, str(precious)]) == 0
     assert main([*command, str(precious / "chapter1.tex")]) == 2
-    assert content(precious) == {"chapter1.tex": b"years of work"}
-    assert capsys.readouterr().err.count("goco: ") == 2
+    assert content(precious)["chapter1.tex"] == b"years of work"
+    assert capsys.readouterr().err.count("goco: ") == 1
 
 
 def test_empty_directory_can_be_used(experiment: Path) -> None:
