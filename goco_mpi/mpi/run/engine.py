@@ -102,7 +102,7 @@ class Engine(ABC):
             if error is not None:
                 raise error
             if files is not None:
-                check_checkpoints(self.config, files, self.session.rank, state if ranks.root else None)
+                check_checkpoints(self.config, files, state if ranks.root else None)
             return self._load(), _missing_kernels(self.problem.local)
 
         def meet(ranks: Ranks) -> dict[int, tuple[float, str]]:

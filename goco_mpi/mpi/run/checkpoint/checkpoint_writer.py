@@ -35,7 +35,7 @@ def periods_of(config: RunConfig) -> CheckpointConfig:
     return CheckpointConfig(every_s=DEFAULT_PERIOD_S) if config.checkpoint == CheckpointConfig() else config.checkpoint
 
 
-def check_checkpoints(config: RunConfig, files: CheckpointFiles, rank: int, state: State | None) -> None:
+def check_checkpoints(config: RunConfig, files: CheckpointFiles, state: State | None) -> None:
     """Raise an `InputError` if a rank cannot write checkpoints. The root gives its state.
 
     Without a key of ``[checkpoint]`` only the root checks its disk, as other nodes may not see it.
