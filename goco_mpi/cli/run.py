@@ -15,8 +15,6 @@ from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.watchdog import limited_start
 from goco_mpi.record.result import STATUS
 
-EXIT_AFTER_SIGNAL_S = 10.0
-
 
 def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
@@ -50,7 +48,7 @@ def run(options: argparse.Namespace) -> int:
     if options.ends_process:
         exit_hooks.note_command(0)
         if result.message == STATUS["signal"][1]:  # a pool waits for ever if the signal has ended its workers
-            exit_hooks.limit_exit(EXIT_AFTER_SIGNAL_S)
+            exit_hooks.limit_exit()
     return 0
 
 

@@ -185,10 +185,12 @@ def test_shape_decides_on_the_first_parameters_of_an_old_record():
     assert goco(f"{RUN} --force") == 0
 
 
-def test_a_damaged_record_resumes_from_the_checkpoints(capsys):
+def test_a_damaged_record_is_kept_and_its_checkpoints_resume(capsys):
     assert goco(RUN) == 0
     params = read_result_params(Path("out"))
     os.truncate("out/run.json", 99)
+    assert is_refused(f"{RUN} --resume") and "rename 'out'" in capsys.readouterr().err
+    Path("out").rename("damaged")
     assert goco(f"{RUN} --resume") == 0
     np.testing.assert_array_equal(read_result_params(Path("out")), params)
     os.truncate("out/run.json", 99)

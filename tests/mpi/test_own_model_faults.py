@@ -1,6 +1,7 @@
 """A model of the user, with default keys, keeps its training through killed ranks, failed disks and failed scores."""
 
 import json
+import subprocess
 import sys
 from pathlib import Path
 
@@ -175,3 +176,15 @@ def test_an_exit_that_hangs_after_a_signal_ends_the_job(tmp_path, run):
     hang = "__import__('atexit').register(os.read, os.pipe()[0], 1)"
     write(tmp_path, "self.n_calls == 60", f"os.kill(os.getpid(), signal.SIGTERM); {hang}")
     assert "the exit of its model hangs" in run(n_ranks=1)
+
+
+def test_a_signal_interrupts_no_gradient_of_a_later_run(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    first = "self.is_first and self.n_calls == 9 and os.kill(os.getpid(), signal.SIGUSR1)"
+    own_models.write(tmp_path, SET_UP, f"{first}; self.is_first or __import__('time').sleep(0.1)")
+    program = (
+        "import goco_mpi; goco_mpi.train('e.toml', out='out'); open('second', 'w').close()\n"
+        "assert goco_mpi.train('e.toml', out='out', resume=True, overrides=['rounds=70']).nit == 70"
+    )
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=own_models.LIMIT_S)
+    assert ended.returncode == 0, ended.stderr

@@ -106,10 +106,13 @@ def note_command(code: int) -> None:
     _Process.is_command, _Process.exit_code = True, code
 
 
-def limit_exit(seconds: float) -> None:
-    """End the job if the `atexit` functions of the user and of libraries take so long."""
+def limit_exit() -> None:
+    """End the job if the `atexit` functions of the user and of libraries outlast the timeout of an exit."""
+    from goco_mpi.mpi.membership.waiting import limit_of_environment
     from goco_mpi.mpi.membership.watchdog import watchdog
+    from goco_mpi.protocol.membership.limits import Phase, of_program
 
+    seconds = of_program(limit_of_environment(), has_answers=True)[Phase.EXIT].now_s(is_stopped=True)
     _exit_limit.enter_context(watchdog(lambda: seconds, "the run is saved, but the exit of its model hangs.", 0))
 
 

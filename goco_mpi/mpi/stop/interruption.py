@@ -37,16 +37,22 @@ def interruptible() -> Iterator[None]:
 def interrupt_soon() -> None:
     """Interrupt the block that runs after `GRACE_S`, if there is one. Call it in the handler of a signal."""
 
-    def interrupt(number: int, frame: FrameType | None) -> None:
-        signal.signal(WAKE_UP, signal.SIG_DFL)
-        if _Gradient.is_running:
-            _Gradient.is_running = False
-            raise RunError("A signal has stopped the run.")
-
     def wake_up(thread: int) -> None:
         time.sleep(GRACE_S)
         signal.pthread_kill(thread, WAKE_UP)
 
     if signal.getsignal(WAKE_UP) == signal.SIG_DFL:
-        signal.signal(WAKE_UP, interrupt)
+        signal.signal(WAKE_UP, _interrupt)
         _thread.start_new_thread(wake_up, (threading.get_ident(),))  # `threading` takes locks, which a handler must not
+
+
+def cancel_interruption() -> None:
+    """Undo `interrupt_soon` at the end of a run, as the program may go on with another one."""
+    if signal.getsignal(WAKE_UP) is _interrupt:
+        signal.signal(WAKE_UP, signal.SIG_DFL)
+
+
+def _interrupt(number: int, frame: FrameType | None) -> None:
+    if _Gradient.is_running:
+        _Gradient.is_running = False
+        raise RunError("A signal has stopped the run.")

@@ -17,7 +17,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, NamedTuple
 
 from goco_mpi.mpi.membership import exit_hooks
-from goco_mpi.mpi.stop.interruption import interrupt_soon
+from goco_mpi.mpi.stop.interruption import cancel_interruption, interrupt_soon
 
 if TYPE_CHECKING:
     from goco_mpi.pieces.ranks import Ranks
@@ -162,6 +162,7 @@ class StopSignals:
             signal.signal(number, signal.SIG_IGN if self._ignore_afterwards else previous)
         if threading.current_thread() is threading.main_thread():
             del _replaced[-1:]
+            cancel_interruption()
         received = self._shared or self._own()
         if received and not any(one.is_handled for one in received) and not self._ignore_afterwards:
             out = None if self._out is None else Path(self._out).absolute()

@@ -110,7 +110,7 @@ def finished_point(out: Path, config: RunConfig, n_ranks: int) -> ResumePoint | 
     """Return the end of the run, if the run directory has the final result of this experiment.
 
     None if ``rounds`` or ``[stop]`` now ask for more than the recorded run, and for another experiment, for which
-    `find_resume_point` raises an error. Also None if the record is damaged, but a checkpoint is intact.
+    `find_resume_point` raises an error.
     """
     if not (out / "run.json").exists():
         return None
@@ -125,8 +125,9 @@ def finished_point(out: Path, config: RunConfig, n_ranks: int) -> ResumePoint | 
                 f"{error} No checkpoint is intact either. Restore the files from a backup, or start from the beginning "
                 "with --force instead of --resume."
             ) from None
-        notify(f"{error} The run resumes from its checkpoints, and writes a new record")
-        return None
+        raise InputError(  # a new record would replace the rows of the history that are still readable
+            f"{error} Mend that, or rename {str(out)!r}. Then --resume continues from the checkpoints."
+        ) from None
     try:
         _check_recorded_run(out, run, config, n_ranks)
     except InputError:
@@ -320,12 +321,9 @@ def _new_run(error: OtherRanksError, out: Path, n_ranks: int) -> InputError:
     newest = resumable.resumable_checkpoints(directory)[:1]
     has_newest = result.exists() and all(one.path.stat().st_mtime <= result.stat().st_mtime for one in newest)
     if has_newest and newest:
-        from goco_mpi.record.run_directory import DamagedRunError, read_run
+        from goco_mpi.record.run_directory import read_run
 
-        try:
-            has_newest = not read_run(out).run["result"].get("provisional")  # which has the parameters of one rank
-        except DamagedRunError:
-            has_newest = False
+        has_newest = not read_run(out).run["result"].get("provisional")  # which has the parameters of one rank
     source = str(out if has_newest else directory)
     call = f"train(..., out={new!r}, warm_start={source!r})"
     if command.words is not None:
