@@ -84,7 +84,7 @@ def test_gossip_has_its_copies_on_two_hosts_and_keeps_them(session, monkeypatch,
 def test_a_checkpoint_without_nodes_keeps_its_placement(tmp_path):
     (path := tmp_path / "out.checkpoints" / "checkpoint-00000001").mkdir(parents=True)
     document = {"n_ranks": 6, "rounds": [1] * 6, "config": {"placement": {"replication": 2, "ranks_per_node": 1}}}
-    (path / "complete.json").write_text(json.dumps(document))
+    (path / "complete.json").write_text(json.dumps(document | {"metadata": {}}))
 
     def resumed(kind, hosts):
         config = experiment_of_job(parse_config({"method": {"kind": kind}}), hosts, 10**10, tmp_path / "out", False)

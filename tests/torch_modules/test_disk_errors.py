@@ -3,12 +3,13 @@
 import errno
 
 import pytest
-from torch.utils.data import DataLoader, Dataset
 
 from goco_mpi.errors import as_disk_error
 
+torch = pytest.importorskip("torch", reason="torch is not installed")
 
-class Unreadable(Dataset):
+
+class Unreadable(torch.utils.data.Dataset):
     def __init__(self, number):
         self.number = number
 
@@ -24,5 +25,5 @@ class Unreadable(Dataset):
 @pytest.mark.parametrize("number", [errno.EIO, errno.ENOENT])
 def test_the_error_of_a_worker_is_recognised(number):
     with pytest.raises(OSError) as raised:
-        next(iter(DataLoader(Unreadable(number), num_workers=1, multiprocessing_context="fork")))
+        next(iter(torch.utils.data.DataLoader(Unreadable(number), num_workers=1, multiprocessing_context="fork")))
     assert (as_disk_error(raised.value) is not None) == (number == errno.EIO)
