@@ -1,7 +1,5 @@
 """Run benchmarks and print their results as Markdown tables."""
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import importlib

@@ -1,7 +1,5 @@
 """The processor time of the busiest rank in a fit. Waiting is not counted; see `benchmarks.pauses`."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """A default fit of the workloads on more threads, ranks, rows and columns."""
 
-from __future__ import annotations
-
 import json
 import os
 import statistics

@@ -1,7 +1,5 @@
 """The emulated nodes of ``tests/cluster``, for benchmarks."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Exact GOCO to a remaining error of 1e-6, on sorted shards with two copies: on real ranks, and in simulated time."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import tempfile

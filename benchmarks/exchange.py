@@ -3,8 +3,6 @@
 The figures of the first kind are seconds of goco / seconds of raw MPI. `goco_mpi.cli.bench` measures them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ nodes are those without the fault. Their gradients during the fault are compared
 Runs that exist in ``runs/faults`` are not repeated.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import shutil

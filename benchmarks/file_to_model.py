@@ -4,8 +4,6 @@ Each step is a new process, and the tools take turns. The files are in the syste
 loss from the probabilities that each saved model gives for held-out rows. It needs Linux and a C compiler.
 """
 
-from __future__ import annotations
-
 import csv
 import json
 import os

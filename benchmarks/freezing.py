@@ -1,7 +1,5 @@
 """Stop a process for a while, and train while one rank is stopped."""
 
-from __future__ import annotations
-
 import math
 import os
 import signal

@@ -1,7 +1,5 @@
 """Preconditioned GOCO on a9a (--a9a FILE), against exact sums: on real ranks, and in simulated time."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Iterator

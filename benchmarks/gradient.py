@@ -5,8 +5,6 @@ time. *Reading* is numpy's dot product of the features with themselves, the fast
 or a copy takes about twice as long.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """What the other ranks lose while one rank is ten times slower, or stopped for 5 s."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

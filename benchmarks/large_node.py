@@ -6,8 +6,6 @@ it overlapped with nothing. Waking the threads and the bandwidth of the memory a
 ``python -m benchmarks.large_node ARGUMENTS`` runs the command goco, and then prints its projection as JSON.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import heapq

@@ -1,7 +1,5 @@
 """The models and the loop of `benchmarks.large_states`."""
 
-from __future__ import annotations
-
 import gc
 import time
 from collections import defaultdict

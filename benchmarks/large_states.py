@@ -3,8 +3,6 @@
 Three ranks train for one epoch, so both loops use as many samples. The pauses of one rank are sleep.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterator
 from importlib.util import find_spec

@@ -5,8 +5,6 @@ part is everything from opening the source to having the rows to train on. A bar
 look for NaN and verifies no checksum.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import tempfile

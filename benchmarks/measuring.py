@@ -1,7 +1,5 @@
 """Start ranks for a benchmark, and turn its samples into a row of a table."""
 
-from __future__ import annotations
-
 import json
 import statistics
 import subprocess

@@ -1,7 +1,5 @@
 """Memory of a rank: its growth over 1800 rounds, and its peak beyond its data."""
 
-from __future__ import annotations
-
 import math
 import os
 import sys

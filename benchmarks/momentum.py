@@ -1,7 +1,5 @@
 """Simulated rounds of GOCO to a remaining error of 0.1 %, without and with momentum, as ``goco init`` sets it."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import math

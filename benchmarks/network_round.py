@@ -3,8 +3,6 @@
 Both ways have two ranks with a thread each, and 64 rows per rank. It needs PyTorch.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

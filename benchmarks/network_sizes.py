@@ -3,8 +3,6 @@
 It needs PyTorch in this environment, Linux, and 8 GB of memory.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterator
 from importlib.util import find_spec

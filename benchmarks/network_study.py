@@ -6,8 +6,6 @@ choose its learning rate and momentum on validation rows; the loop takes those o
 file, and is not repeated. It needs Linux, PyTorch and Debian's package dataset-fashion-mnist, and uses one core.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

@@ -1,7 +1,5 @@
 """ResNet-18 and two transformers with random inputs, for `benchmarks.network_sizes`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource
@@ -51,7 +49,7 @@ def _task(model: str) -> tuple[nn.Module, torch.optim.Optimizer, torch.Tensor, t
         widths = 64, 64, 64, 128, 128, 256, 256, 512, 512
         first = _convolution(3, 64, 7, 2), nn.ReLU(), nn.MaxPool2d(3, 2, 1)
         last = nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(512, 1000)
-        module = nn.Sequential(*first, *map(Residual, widths, widths[1:]), *last)
+        module = nn.Sequential(*first, *map(Residual, widths, widths[1:], strict=False), *last)
         optimizer = torch.optim.SGD(module.parameters(), 1e-3, momentum=0.9)
         return module, optimizer, torch.randn(4, 3, 224, 224), torch.randint(1000, (4,))
     width, n_layers = TRANSFORMERS[model]

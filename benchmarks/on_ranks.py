@@ -1,7 +1,5 @@
 """The program that `benchmarks.measuring.Setup.call` starts on every rank."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import sys

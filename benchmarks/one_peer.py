@@ -1,7 +1,5 @@
 """Rounds and messages of GOCO with one peer and on the exponential graph, in simulated time, on random shards."""
 
-from __future__ import annotations
-
 import math
 import statistics
 import tempfile

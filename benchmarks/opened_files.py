@@ -1,7 +1,5 @@
 """Run Python code on every rank, and print how many files, bytes and seconds a rank needed for it."""
 
-from __future__ import annotations
-
 import sys
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Simulated GOCO against uncoded gossip and an allreduce: the sweep in examples/paper."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from dataclasses import replace

@@ -4,8 +4,6 @@ A pause lasts some milliseconds, and a short look for messages between two pause
 so that no rank seems late and none computes the pieces of another.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import threading

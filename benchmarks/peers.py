@@ -1,7 +1,5 @@
 """An environment of their own for the tools that we compare with, which is made on first use."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -5,8 +5,6 @@ step size and three seeds. Gradients sleep (``inject.work_s``), so that ranks ma
 as long as a shard has holders. The last experiment needs root, to emulate nodes with a slow network.
 """
 
-from __future__ import annotations
-
 import csv
 import json
 import math

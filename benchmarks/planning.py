@@ -1,7 +1,5 @@
 """The time that goco simulate --time and goco plan take for 1,024 ranks."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Sums over many ranks, which add them up in groups: real ones on this machine, and 1,024 simulated ones."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """The real tables of several benchmarks."""
 
-from __future__ import annotations
-
 import importlib
 from typing import Any
 

@@ -4,8 +4,6 @@ The runs are simulated in time, on unequal shards that differ in their targets. 
 the remaining error, as for an objective of one's own. The optimum is that of numpy's least squares.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterator
 from functools import partial

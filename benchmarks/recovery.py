@@ -1,7 +1,5 @@
 """In how many rounds the neighbours of a rank that was stopped for 1 s wait for it again."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 

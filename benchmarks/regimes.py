@@ -1,7 +1,5 @@
 """Simulated gossip with and without copies, by heterogeneity and cost of a round: the sweep in examples/regimes."""
 
-from __future__ import annotations
-
 import sys
 
 from benchmarks.measuring import ROOT, Row, Setup

@@ -4,8 +4,6 @@ The gradient is a copy, so that a round is all overhead. `exchange` runs this pr
 the package: it uses the public interface alone, and few options, because their names may differ.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The gain of a fit from more ranks and more cores, at tol=2e-4. It needs Linux and a C compiler."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The workers form a random regular graph of degree 6, with 32 parameters and thre
 every round. Times are processor time of one process.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 

@@ -7,8 +7,6 @@ same penalty and tolerance. Each run is added to a file, and is not repeated. Ta
 It needs Linux, and uses one core.
 """
 
-from __future__ import annotations
-
 import compileall
 import itertools
 import sys

@@ -3,8 +3,6 @@
 These stalls last seconds, and also hold up methods that wait. For freezes from round to round use ``inject.freezes``.
 """
 
-from __future__ import annotations
-
 import bisect
 import math
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Start-up of all ranks, and the files that a rank reads for it, against bare mpi4py with numpy."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """The time of one exact sum with a slow or frozen rank, relative to an undisturbed one, and the cost of long sums."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ network are not counted; see `benchmarks.pauses`. Ranks that share a machine slo
 its memory. As many separate jobs of one rank show how much. It needs Linux.
 """
 
-from __future__ import annotations
-
 import csv
 import os
 import sys

@@ -4,8 +4,6 @@
 This module does not import goco_mpi, as the programs of peers use it, too.
 """
 
-from __future__ import annotations
-
 import gzip
 import importlib
 import subprocess

@@ -1,7 +1,5 @@
 """Seconds of a logistic regression to a relative gap of the loss, beside other tools on the same two cores."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

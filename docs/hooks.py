@@ -5,8 +5,6 @@ the command line are made from the code, so that neither is written twice. The f
 which ``python docs/hooks.py`` writes again.
 """
 
-from __future__ import annotations
-
 import argparse
 import inspect
 import logging

@@ -8,8 +8,6 @@ Gradients sleep for most of their time, so that ranks on few cores behave like n
 preconditioner. A pass for a Hessian lasts longer by its cost, and a gradient of GOCO by its number of copies.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import subprocess

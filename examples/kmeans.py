@@ -5,8 +5,6 @@
 The other ranks compute its part of the data meanwhile. All ranks end with the same centres, to the last bit.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 

@@ -3,8 +3,6 @@
 The public names are imported on first use. Importing the package imports neither MPI nor numpy.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 from typing import TYPE_CHECKING, Any

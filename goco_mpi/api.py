@@ -3,8 +3,6 @@
 `train` runs an experiment, and `minimize` a custom objective.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import time
@@ -381,7 +379,7 @@ def _start_vector(x0: NDArray[np.float64]) -> NDArray[np.float64]:
 
     try:
         start = np.array(x0, dtype=np.float64)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise InputError(f"x0 must be a vector of numbers. Got {x0!r}.") from None
     if start.ndim != 1 or not start.size or not np.isfinite(start).all():
         raise InputError(f"x0 must be a vector with at least one finite number. Got an array of shape {start.shape}.")

@@ -1,7 +1,5 @@
 """Errors for the user, with the exit codes of the command line, and checks of values."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -4,8 +4,6 @@ Such a child has a copy of our call stack. If it returned or raised into that, i
 our files or abort the job. The children of `multiprocessing` end by themselves. The import installs the guard.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

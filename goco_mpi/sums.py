@@ -3,8 +3,6 @@
 `standby_sum` adds up any function of the data, and `partial_mean` averages gradients in a training loop.
 """
 
-from __future__ import annotations
-
 import contextlib
 import zlib
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Write the example batch scripts of this directory with ``goco jobscript``. Run it with ``make jobscripts``."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 from pathlib import Path

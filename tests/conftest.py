@@ -21,8 +21,6 @@ Under mpiexec, rank 0 reports. A rank that fails prints its traceback and aborts
 wait for it for ever.
 """
 
-from __future__ import annotations
-
 import ast
 import gc
 import os

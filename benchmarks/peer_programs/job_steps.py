@@ -3,8 +3,6 @@
 All other files are beside the table. It runs in the environment of the peers.
 """
 
-from __future__ import annotations
-
 import importlib
 import math
 import sys

@@ -4,8 +4,6 @@ The arguments are the folder, the target, and ``clicks ROWS``, ``flights`` or ``
 output is the ending of the files. It runs in the environment of the peers.
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 from pathlib import Path

@@ -5,8 +5,6 @@ arguments are the tolerances to use instead. Only ``fit`` is timed: the rows are
 of a few rows has loaded its code.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

@@ -1,7 +1,5 @@
 """The scenarios of slow nodes, and the file with the results of their runs."""
 
-from __future__ import annotations
-
 import json
 import math
 from pathlib import Path
@@ -145,7 +143,7 @@ def read(path: Path) -> Results:
         try:
             run = json.loads(line)
             results[Case(**run["case"])] = Result(**run["result"])
-        except (ValueError, TypeError, KeyError):
+        except ValueError, TypeError, KeyError:
             raise InputError(f"Line {number} of {path} is no run. Delete it, or choose other --results.") from None
     return results
 

@@ -1,7 +1,5 @@
 """The figure of the runs with slow nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from statistics import median

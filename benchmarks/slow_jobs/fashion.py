@@ -1,7 +1,5 @@
 """A network for Fashion-MNIST at 14 by 14 pixels, as ``model.kind``, and the experiment of each way to train it."""
 
-from __future__ import annotations
-
 import gzip
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Write the data of a job, and time one run of it on emulated nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math
@@ -98,7 +96,7 @@ def launch(setup: Setup, case: Case, source: Path) -> Result:
             record = {"loss": workload_data.objective(x, y, params[:-1], params[-1])}
         else:
             ends_s = [median(own[key] for own in notes if key in own) for key in ("started", "loaded", "trained")]
-            phases = dict(zip(PHASES, map(pacer.scaled, [0.0, *ends_s], [*ends_s, end_s]), strict=True))
+            phases = dict(zip(PHASES, map(pacer.scaled, [0.0, *ends_s], [*ends_s, end_s], strict=False), strict=True))
             saved_s = pacer.scaled(0.0, pacer.saved_s)
             if case.scenario == FROZEN:  # the wait for the node is as long on any machine
                 phases["end"] = end_s - ends_s[-1]

@@ -3,8 +3,6 @@
 It does the jobs of ``FOLDER/plan.json`` one after the other, and writes their times to ``FOLDER/RANK.json``.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

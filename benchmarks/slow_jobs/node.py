@@ -3,8 +3,6 @@
 Ranks import this module before their clocks start, so it imports little.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

@@ -4,8 +4,6 @@ The node with the earliest clock is next, so that none gains from another one's 
 A shared machine changes its speed within seconds. So a fixed probe is timed between the turns, which scales all times.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import math

@@ -3,8 +3,6 @@
 It writes ``FOLDER/RANK.json``.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """The tables of the runs with slow nodes: medians over the seeds, and the figures that have aims."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from statistics import median
 

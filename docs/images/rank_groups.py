@@ -1,7 +1,5 @@
 """Draw how many ranks add up a sum in groups: python docs/images/rank_groups.py."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -6,8 +6,6 @@ The table has 4,454 applications for a loan. It is credit_data of the R package 
 comes from Gaston Sanchez's CreditScoring. Everything is written to runs/graphs. A second call keeps the finished runs.
 """
 
-from __future__ import annotations
-
 import importlib
 import math
 import sys

@@ -7,8 +7,6 @@ a run to the target costs rounds x (c + d M / N). Cells say how many times longe
 best replication: above 1 coding pays. Every d has its own best step, and, in the second rows, its own best method.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import sys

@@ -1,7 +1,5 @@
 """The command ``goco bench``: measure how fast the ranks of this job exchange vectors."""
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Callable

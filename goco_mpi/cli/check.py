@@ -1,7 +1,5 @@
 """The command ``goco check``: check an experiment without MPI, and print what a run would do."""
 
-from __future__ import annotations
-
 import argparse
 import math
 from typing import TYPE_CHECKING, NamedTuple

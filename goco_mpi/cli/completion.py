@@ -3,8 +3,6 @@
 The script contains all commands, options and keys of ``--set``, so that no Python is started for a completion.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator
 from pathlib import Path

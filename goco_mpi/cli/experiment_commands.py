@@ -1,7 +1,5 @@
 """Functions for both ``goco run`` and ``goco simulate``: choose the run directory, and print the result."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 from typing import Any

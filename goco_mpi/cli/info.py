@@ -1,7 +1,5 @@
 """The command ``goco info``: show versions and the ranks of this job, or check the job before a run."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

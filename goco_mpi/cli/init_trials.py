@@ -1,7 +1,5 @@
 """The short fits in this process by which ``goco init`` chooses keys for other methods than the default one."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import io

@@ -1,7 +1,5 @@
 """Find the files that the runs of a job read, so that its container can see them."""
 
-from __future__ import annotations
-
 import glob
 import os
 import re

@@ -1,7 +1,5 @@
 """The command ``goco jobscript``: print a batch script, or an MPIJob of Kubernetes, for an experiment."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The option ``--mpiexec`` of ``goco sweep``: the launcher that starts the ranks."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from pathlib import Path

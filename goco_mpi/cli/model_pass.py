@@ -3,8 +3,6 @@
 The ranks take the blocks of the input in turn, and rank 0 receives their results in the order of the file.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import functools
@@ -180,7 +178,7 @@ class ModelPass:
             return 1
         return math.ceil(content.run_length * min(1.0, content.n_runs() / n_ranks))
 
-    def _blocks(self, ranks: Ranks, turn: int, work: Work) -> Generator[_Block, None, None]:
+    def _blocks(self, ranks: Ranks, turn: int, work: Work) -> Generator[_Block]:
         """Yield the results of the blocks of this rank, and then a mark for their end."""
 
         def tasks(number: int, lane: Lane, seat: int, n_seats: int) -> Iterator[Callable[[], _Block]]:

@@ -1,7 +1,5 @@
 """The command ``goco plan``: recommend method, replication, graph and deadlines for an experiment."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 

@@ -1,7 +1,5 @@
 """The command ``goco predict``: the predictions of a trained model for new samples, from all ranks in order."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack

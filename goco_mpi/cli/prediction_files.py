@@ -1,7 +1,5 @@
 """The output of ``goco predict`` and of ``goco report --coefficients``: CSV text or a Parquet file."""
 
-from __future__ import annotations
-
 import csv
 import re
 import sys
@@ -76,7 +74,7 @@ class Output:
 
                 return self._has_own_columns(pyarrow.parquet.read_schema(file).names)
             return self._has_own_columns(next(csv.reader([file.readline(MAX_HEADER_BYTES).decode()])))
-        except (ValueError, csv.Error, pa.ArrowException):
+        except ValueError, csv.Error, pa.ArrowException:
             return False
 
     def _are_of_predictions(self, names: list[str]) -> bool:

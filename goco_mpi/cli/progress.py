@@ -1,7 +1,5 @@
 """The progress of a run on rank 0: a live bar on a terminal, otherwise a line every few seconds."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

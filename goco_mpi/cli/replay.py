@@ -1,7 +1,5 @@
 """The command ``goco replay``: recompute runs from their events and compare the parameters."""
 
-from __future__ import annotations
-
 import argparse
 
 from goco_mpi.errors import RunError

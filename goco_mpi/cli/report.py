@@ -1,7 +1,5 @@
 """The command ``goco report``: show the model of a run, or compare runs or the variants of a sweep."""
 
-from __future__ import annotations
-
 import argparse
 import math
 from typing import TYPE_CHECKING

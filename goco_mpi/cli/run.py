@@ -1,7 +1,5 @@
 """``goco run``: train on all ranks of an MPI job."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """Choose the numbers of nodes of a scaling study (``goco jobscript --scaling``)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from goco_mpi.errors import InputError, with_and

@@ -1,7 +1,5 @@
 """The command ``goco schema``: print the JSON schema of the experiment file."""
 
-from __future__ import annotations
-
 import argparse
 import json
 

@@ -1,7 +1,5 @@
 """The command ``goco score``: the scores of a trained model on samples with targets, beside those of a constant."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

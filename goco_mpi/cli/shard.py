@@ -1,7 +1,5 @@
 """The command ``goco shard``: convert data of any source to a shard store."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -1,7 +1,5 @@
 """``goco simulate``: the same experiment in one process."""
 
-from __future__ import annotations
-
 import argparse
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The command ``goco sweep``: run many experiments and collect the results in one table."""
 
-from __future__ import annotations
-
 import argparse
 import os
 

@@ -1,7 +1,5 @@
 """The command ``goco watch``: show the progress of a running job."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -1,7 +1,5 @@
 """Evaluate the facts about a job: is it fit for a run, and if not, what to change. Without MPI or files."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Evaluate the status of a running job and show it as a line or a table, for `goco watch`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -1,13 +1,7 @@
 """Leave a pass over rows between two tasks, when another rank has delivered its result."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 _caller = threading.local()
 
@@ -16,7 +10,7 @@ class _NotNeeded(BaseException):
     """Ends a pass. It is no error, so that a user's ``except Exception`` must not catch it."""
 
 
-def while_needed(is_needed: Callable[[], bool], function: Callable[[], R]) -> R | None:
+def while_needed[R](is_needed: Callable[[], bool], function: Callable[[], R]) -> R | None:
     """Return the result of a function, or None if ``is_needed`` was false before one of its `optional` tasks.
 
     Examples
@@ -33,7 +27,7 @@ def while_needed(is_needed: Callable[[], bool], function: Callable[[], R]) -> R 
         _caller.is_needed = None
 
 
-def optional(function: Callable[[T], R]) -> Callable[[T], R]:
+def optional[T, R](function: Callable[[T], R]) -> Callable[[T], R]:
     """Return a function for tasks in any thread. They must leave no state that outlasts the caller's result."""
     is_needed = getattr(_caller, "is_needed", None)
     if is_needed is None:

@@ -1,7 +1,5 @@
 """Sums of products of long vectors in one pass, without temporary arrays and without the interpreter's lock."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any

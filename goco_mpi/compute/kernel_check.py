@@ -1,7 +1,5 @@
 """Load the optional C extensions, unless they differ from numpy on a few rows: a compiler's flags can break them."""
 
-from __future__ import annotations
-
 import importlib
 import math
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """The compiled kernels, or None if they were not built or differ from numpy, and the numbers that select one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from goco_mpi.compute.kernel_check import first_difference, load

@@ -5,8 +5,6 @@ Any process can therefore compute the draws of any worker, in any order and with
 A round has one stream, in which worker i jumps to number i. A stream per worker would take most of a simulation's time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntEnum
 from typing import cast

@@ -6,8 +6,6 @@ The bits of a result therefore do not depend on the number of threads. For the s
 Importing this module does not import numpy, whose BLAS reads its number of threads at that time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import math
@@ -19,10 +17,8 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from importlib.machinery import ExtensionFileLoader
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
-R = TypeVar("R")
 Libraries = tuple[Any, ...]
 """threadpoolctl's controllers of BLAS libraries."""
 
@@ -76,7 +72,7 @@ def parts(length: int, n_bytes: float, result_bytes: int = 0, growth: float = 8.
     return [slice(length * k // n, length * (k + 1) // n) for k in range(n)]
 
 
-def each(function: Callable[[T], R], tasks: Sequence[T], calls_blas: bool = True) -> list[R]:
+def each[T, R](function: Callable[[T], R], tasks: Sequence[T], calls_blas: bool = True) -> list[R]:
     """Return the results of a function for all tasks, in their order.
 
     A thread starts with the same tasks in every call, so that it reads the memory that it has written. It then helps
@@ -99,7 +95,7 @@ def each(function: Callable[[T], R], tasks: Sequence[T], calls_blas: bool = True
         return batch.results()
 
 
-def added(
+def added[T](
     function: Callable[[T], Any], tasks: Sequence[T], calls_blas: bool = True, per_thread: int = MAX_TASKS
 ) -> Any:
     """Return the sum of the results for all tasks, from the first to the last. The first result is overwritten.

@@ -1,7 +1,5 @@
 """Defaults that depend on other keys, and combinations of keys that are refused."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any

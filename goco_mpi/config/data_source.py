@@ -1,7 +1,5 @@
 """The values of ``data.source``: names of built-in and synthetic data, and paths."""
 
-from __future__ import annotations
-
 import glob
 import os
 

@@ -1,7 +1,5 @@
 """The number of copies of each shard in an experiment that does not give it, for methods with standby holders."""
 
-from __future__ import annotations
-
 import math
 
 from goco_mpi.config.schema import PlacementConfig, RunConfig

@@ -1,7 +1,5 @@
 """The method of an experiment that names none."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from goco_mpi.config.own_model_keys import has_own_model

@@ -1,7 +1,5 @@
 """The methods and learning rates that go with the mixing weights of ``topology.matrix``, or of a schedule."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from goco_mpi.compute.vectors import Array

@@ -1,7 +1,5 @@
 """The JSON schema of the experiment file, with which editors complete and check its keys."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import textwrap

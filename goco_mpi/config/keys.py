@@ -1,7 +1,5 @@
 """All keys of an experiment file as one list, with what their types say."""
 
-from __future__ import annotations
-
 import functools
 from dataclasses import dataclass
 from typing import Any, Literal, get_args, get_origin, get_type_hints

@@ -1,7 +1,5 @@
 """Decide how long the table ``[inject]`` makes the gradients of an experiment, and which ones it makes late."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 

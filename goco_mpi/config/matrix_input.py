@@ -3,8 +3,6 @@
 The checked experiment has the numbers themselves. A stored run therefore needs no file, and notices a changed one.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

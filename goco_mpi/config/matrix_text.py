@@ -1,7 +1,5 @@
 """Read a square matrix from a text, as numpy, pandas or a spreadsheet saves it."""
 
-from __future__ import annotations
-
 import codecs
 import csv
 import itertools

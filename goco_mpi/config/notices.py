@@ -1,7 +1,5 @@
 """Facts about an experiment that its user may have overlooked: injected slowness, idle ranks, ignored keys."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import numpy as np

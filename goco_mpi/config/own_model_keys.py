@@ -1,7 +1,5 @@
 """The keys of an experiment whose ``model.kind`` is ``FILE.py:FUNCTION``. This module executes no file."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping
 from pathlib import Path

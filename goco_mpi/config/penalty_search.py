@@ -5,8 +5,6 @@ Before edition 3, it has ``"auto"`` if only a key that may change with ``--resum
 none of these. It has no ``model.searched_l2``: that has become its ``model.l2``, or was replaced too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

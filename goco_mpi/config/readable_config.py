@@ -1,7 +1,5 @@
 """Read the experiment of a record without importing the method that it names. Others may have written the record."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from typing import Any

@@ -4,8 +4,6 @@ The keys are in `goco_mpi.config.schema` and `goco_mpi.core.methods`, and what g
 `goco_mpi.config.compatibility`. Checks that need the number of ranks are in `goco_mpi.config.layout`.
 """
 
-from __future__ import annotations
-
 import difflib
 import functools
 import math
@@ -17,7 +15,7 @@ import sys
 import tomllib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Annotated, Any, TypeVar, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -47,8 +45,6 @@ from goco_mpi.core.methods.allreduce import AllreduceOptions
 from goco_mpi.core.methods.goco import GocoOptions
 from goco_mpi.core.table import AUTO, Table
 from goco_mpi.errors import InputError, shell_word
-
-_T = TypeVar("_T", bound=Table)
 
 
 def read_config(path: str | Path, overrides: Sequence[str] = (), quiet: bool = False) -> RunConfig:
@@ -463,7 +459,7 @@ _WORDS = {
 }
 
 
-def _convert(tables: dict[str, Any], kind: type[_T], prefix: str = "") -> _T:
+def _convert[T: Table](tables: dict[str, Any], kind: type[T], prefix: str = "") -> T:
     """Convert tables to their class."""
     try:
         return msgspec.convert(tables, kind)

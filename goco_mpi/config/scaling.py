@@ -1,7 +1,5 @@
 """The keys that change with the number of ranks in a scaling study, for sweeps and job scripts."""
 
-from __future__ import annotations
-
 from goco_mpi.config.data_source import SYNTHETIC
 from goco_mpi.config.keys import value_of
 from goco_mpi.config.schema import RunConfig

@@ -4,8 +4,6 @@ The key names are a contract with users. The options of each method are beside t
 docs/hooks.py makes the reference of the experiment file from these classes.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Set
 from pathlib import Path

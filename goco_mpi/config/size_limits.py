@@ -3,8 +3,6 @@
 The table in ``docs/limits.md`` states them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Set
 
 from goco_mpi.errors import InputError

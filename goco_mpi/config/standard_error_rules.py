@@ -1,7 +1,5 @@
 """The conditions for standard errors, and the one message that names all keys to change."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from goco_mpi.config.default_method import EXACT

@@ -1,7 +1,5 @@
 """The file ``manifest.json`` of a shard store, which describes the other files."""
 
-from __future__ import annotations
-
 import zlib
 from pathlib import Path
 from typing import Any
@@ -100,7 +98,7 @@ def is_store(path: str) -> bool:
     """Return whether a path is a shard store, complete or damaged."""
     try:
         return (Path(path) / MANIFEST).is_file()
-    except (OSError, ValueError):  # not a valid file name
+    except OSError, ValueError:  # not a valid file name
         return False
 
 
@@ -117,7 +115,7 @@ def read_manifest(directory: str) -> Manifest:
         content = msgspec.json.decode(path.read_bytes())
     except OSError as error:
         raise InputError(f"The shard store {directory!r} cannot be read: {MANIFEST}: {error.strerror}.") from None
-    except (ValueError, msgspec.DecodeError):  # the second is no ValueError in msgspec 0.19
+    except ValueError, msgspec.DecodeError:  # the second is no ValueError in msgspec 0.19
         raise damaged(directory, f"{MANIFEST} is not JSON") from None
     version = content.get("schema_version") if isinstance(content, dict) else None
     if version != SCHEMA_VERSION:

@@ -1,7 +1,5 @@
 """Read TOML of a limited depth, and write keys and values as TOML, which the standard library cannot."""
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

@@ -8,8 +8,6 @@ number of its round is. One rule serves the result, its history, warm starts and
 If most ranks are behind, a few may have run ahead while the others waited for messages. Those others count, too.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any, NamedTuple

@@ -15,8 +15,6 @@ arXiv 1612.03301; Raviv, Tamo, Tandon & Dimakis, "Gradient coding from cyclic MD
 arXiv 1707.03858.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from functools import cached_property
 

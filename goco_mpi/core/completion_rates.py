@@ -24,8 +24,6 @@ Each message carries the newest q of all workers (`goco_mpi.core.latest_values`)
 a silent worker is 0 (`goco_mpi.core.silence`). ``push_sum`` and the replays of earlier releases use `present` instead.
 """
 
-from __future__ import annotations
-
 from math import exp, lgamma
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Model the time of gradients and messages for simulations in seconds."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Compute one worker's coded gradient of an objective of the user's own."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
@@ -136,7 +134,7 @@ class CustomObjective(LocalObjective):
         """Return the result of the objective's ``gradient`` as a vector of shape (n_params,)."""
         try:
             array = np.asarray(returned, dtype=np.float64)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             found = f"{returned!r}"
         else:
             if array.size == self.n_params:
@@ -163,7 +161,7 @@ class CustomObjective(LocalObjective):
         returned = self.objective.loss(params, shard)
         try:
             return float(returned)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise InputError(
                 f"loss(x, shard) of {type(self.objective).__name__} must return a number. Got {returned!r}. Return the "
                 "shard's loss at x, such as a mean over its rows."

@@ -6,8 +6,6 @@ sum_i a_ik q_i = 1 for every shard, the mean of the g_i is an unbiased estimate 
 same effect for any number of workers and shards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Spread one number per rank to all ranks with the gossip messages."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Compute the measures of a run: remaining error, consensus distance, differences between shards."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Draw minibatches: a few random rows of each shard, new ones for every gradient."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from goco_mpi.compute.random_streams import Purpose, stream

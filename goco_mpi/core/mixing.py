@@ -1,7 +1,5 @@
 """Average a worker's vector with those of its neighbours, some of which may be late or missing."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

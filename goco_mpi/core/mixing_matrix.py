@@ -1,7 +1,5 @@
 """Mixing matrices: the weight that each worker gives to each neighbour's vector in a gossip round."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The names that modules had in earlier releases. Programs import them, and pickles and checkpoints contain them."""
 
-from __future__ import annotations
-
 import importlib
 import importlib.util
 from functools import partial

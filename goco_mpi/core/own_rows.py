@@ -1,7 +1,5 @@
 """Compute one worker's coded gradient of a model that an experiment names as ``FILE.py:FUNCTION``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Protocol

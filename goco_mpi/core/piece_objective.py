@@ -1,7 +1,5 @@
 """The local objective of a rank whose shards are separate, and may be read only when it first needs them."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Assign shards to workers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import cached_property

@@ -9,8 +9,6 @@ there is one average for each of several horizons. The averages of all holders a
 Gradients that are late at random make the weights waver. That is noise, and is allowed for.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Sequence
 from typing import Any, NamedTuple

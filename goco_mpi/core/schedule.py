@@ -9,8 +9,6 @@ workers closer to that mean. `goco_mpi.core.timetable` has one worker's part of 
 The graph of a schedule is the undirected union of its links, so that communicator, channels and events need no change.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Give each shard of a placement an owner, so that a run with gossip can take exact sums."""
 
-from __future__ import annotations
-
 import bisect
 from dataclasses import dataclass
 from functools import cached_property

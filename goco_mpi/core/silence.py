@@ -12,8 +12,6 @@ With a fixed ``method.max_age``, the holders take over at that age, but not befo
 they also wait twice the time that news needs to reach all ranks. With one replica or stated rates, they never do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 

@@ -12,8 +12,6 @@ q'. The mean square of their error falls if eta * growth * c * L < 2. The limit 
 While it applies, the shards of late workers have too little weight. It ceases to apply as the learning rate decays.
 """
 
-from __future__ import annotations
-
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core import completion_rates
 

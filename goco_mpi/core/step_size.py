@@ -1,7 +1,5 @@
 """Compute the step size of each round."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ All random numbers come from counter-based streams. The same seed slows the same
 the method and the number of processes.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Compute how many workers may fail before a shard is lost, and how likely a loss is."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from goco_mpi.core.placement import Placement

@@ -9,8 +9,6 @@ so that the mean over the survivors still estimates grad F. A shard is lost if n
 F then has no term for it. Every rank computes this on its own from the set of failed ranks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 

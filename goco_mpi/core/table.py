@@ -4,10 +4,8 @@ A key's type says its unit, the values that it may have, and with which values o
 of the experiment file and the messages about wrong values are made from that.
 """
 
-from __future__ import annotations
-
 import sys
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 
@@ -16,10 +14,7 @@ class Table(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """A table of the experiment file."""
 
 
-_T = TypeVar("_T", bound=Table)
-
-
-def replace(table: _T, **changes: Any) -> _T:
+def replace[T: Table](table: T, **changes: Any) -> T:
     """Return a copy of a table with some keys changed."""
     return msgspec.structs.replace(table, **changes)
 

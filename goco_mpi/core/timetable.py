@@ -13,8 +13,6 @@ unbalanced, which only the weights of ``push_sum`` could repair; `goco_mpi.recor
 wait can be as far apart as news needs to come back, so only one that is further behind, or slow, skips rounds.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections.abc import Sequence

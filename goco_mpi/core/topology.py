@@ -1,7 +1,5 @@
 """Build the communication graph of the workers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property

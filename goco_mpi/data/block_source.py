@@ -1,7 +1,5 @@
 """The base of sources whose rows are read or generated in blocks."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Count the training rows of each category of a table, and find the groups of `goco_mpi.linear.inner_columns`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from itertools import chain

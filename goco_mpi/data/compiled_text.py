@@ -4,8 +4,6 @@ scikit-learn then parses svmlight text and hashes words. pyarrow parses all CSV 
 read as text.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The size of all samples of a source, of which perhaps only a few blocks were read."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Opening and reading input files, with clear errors and a count of the bytes read."""
 
-from __future__ import annotations
-
 import importlib
 import io
 import os

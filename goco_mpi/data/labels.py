@@ -1,7 +1,5 @@
 """Class labels, found by all ranks together and numbered in the same way on each."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

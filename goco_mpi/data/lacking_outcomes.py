@@ -1,7 +1,5 @@
 """Name the values without events in a warning, and prepare the model for them; see `goco_mpi.linear.without_events`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import TYPE_CHECKING
 

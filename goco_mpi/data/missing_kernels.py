@@ -1,7 +1,5 @@
 """The line that a job prints if it runs without the compiled kernels."""
 
-from __future__ import annotations
-
 import functools
 
 from goco_mpi.compute import kernel_check, kernels

@@ -1,7 +1,5 @@
 """The warning about a trained model, in the words of its data."""
 
-from __future__ import annotations
-
 import re
 
 from goco_mpi.linear.preparation import Preparation

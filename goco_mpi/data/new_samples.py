@@ -1,7 +1,5 @@
 """New samples for a trained model, which are read once, in blocks, with or without their targets."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Callable, Iterator, Sequence

@@ -8,8 +8,6 @@ replicas, two shards per rank, and a source that all ranks read. A run has none 
 group of ranks.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import time
@@ -113,7 +111,7 @@ def _time_nodes(
             is_fast = alone_s[timely.rank] < MAX_ESTIMATING_SLOWNESS * min(alone_s)
             job = next(filter(None, timely.gather(_unless_unreadable(estimate) if is_fast else None)), None)
             memory = [MEMORY_FOR_PIECES * own for own in rank_bytes(timely.gather)]
-        return dict(zip(timely.on_time, map(Node, alone_s, together_s, memory), strict=True)), job
+        return dict(zip(timely.on_time, map(Node, alone_s, together_s, memory, strict=False), strict=True)), job
 
     timed, own = ranks.without_late(time_on, lambda late: not equal.lost(set(late)), ends_in_gather=True)
     found = timed.from_root(lambda: own) if timed.late else own
@@ -126,7 +124,7 @@ def _time_nodes(
 def _unless_unreadable(estimate: Callable[[], JobSize]) -> JobSize | None:
     try:
         return estimate()
-    except (InputError, OSError):  # the loading reports it
+    except InputError, OSError:  # the loading reports it
         return None
 
 

@@ -1,7 +1,5 @@
 """The base of sources whose shape is only known when all rows have been parsed, which the ranks do together."""
 
-from __future__ import annotations
-
 import bisect
 import contextlib
 import functools
@@ -12,7 +10,7 @@ import time
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 import numpy as np
 from numpy.typing import NDArray
@@ -73,12 +71,7 @@ class Summary(Protocol):
         """Include a block."""
 
 
-P = TypeVar("P", bound=Parsed)
-S = TypeVar("S", bound=Summary)
-T = TypeVar("T")
-
-
-class ParsedSource(BlockSource, Generic[P]):
+class ParsedSource[P: Parsed](BlockSource):
     """Samples in blocks of files. Each rank parses a part when they are opened, and sends the rows to their holders.
 
     A rank parses any other block itself when its rows are requested.
@@ -120,7 +113,7 @@ class ParsedSource(BlockSource, Generic[P]):
     def decoded(self, targets: Any, name: Values) -> NDArray[np.float64]:
         """Return some of the `values` in `Parsed.targets`."""
 
-    def survey(self, new_summary: Callable[[], S]) -> S:
+    def survey[S: Summary](self, new_summary: Callable[[], S]) -> S:
         """Parse this rank's part, find the rows of all blocks, and return the summary of this rank. Collective.
 
         Raises
@@ -241,7 +234,7 @@ class ParsedSource(BlockSource, Generic[P]):
             self.content.close()
         return sizes, None
 
-    def each_own_block(self, use: Callable[[P], T]) -> Iterator[T]:
+    def each_own_block[T](self, use: Callable[[P], T]) -> Iterator[T]:
         """Yield a function of each block of this rank's part, which is applied in any thread. Call `survey` first."""
 
         def apply(parse: Callable[[], P]) -> T:
@@ -251,7 +244,7 @@ class ParsedSource(BlockSource, Generic[P]):
         with contextlib.closing(self.content):
             yield from self.each_block(lambda place: functools.partial(apply, self._parsed(place)), own)
 
-    def each_block(self, task_of: Callable[[int], Callable[[], T]], places: Iterable[int]) -> Iterator[T]:
+    def each_block[T](self, task_of: Callable[[int], Callable[[], T]], places: Iterable[int]) -> Iterator[T]:
         """See `Source`. The tasks run in all threads, and streams are read side by side."""
         lanes = itertools.groupby(places, lambda place: self.content.stream_of(self.blocks[place].file))
         tasks = (map(task_of, list(own)) for _, own in lanes)
@@ -386,7 +379,7 @@ class ParsedSource(BlockSource, Generic[P]):
         def parse() -> P:
             try:
                 parsed = self.parse(block, fetch(), features)
-            except (CellError, WrongCutError):
+            except CellError, WrongCutError:
                 parsed = None
             if parsed is None or parsed.n_rows != self._size(place):
                 raise InputError(f"{self.content.subject(block.file)} changes while it is read.")

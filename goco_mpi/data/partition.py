@@ -1,7 +1,5 @@
 """Division of samples into shards."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -3,8 +3,6 @@
 The constants are measured; ``tests/support/measured_memory.py`` compares the estimate with real runs.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from goco_mpi.compute import threads

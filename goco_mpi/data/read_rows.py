@@ -1,7 +1,5 @@
 """Reading selected rows of a source in one pass, into arrays that are allocated once."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Selections of rows by their numbers. Those of a large source are rules, of which a rank only lists its own part."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The memory that a row takes during the training."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The samples of an experiment: their labels, shards, objective and scaling."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The samples of a source in pieces, before their features are read."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -14,8 +14,6 @@ The loading still waits for a rank in these cases:
 - No majority would remain, as when one of three ranks stops after another was bypassed.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Sequence
 

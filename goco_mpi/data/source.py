@@ -1,11 +1,9 @@
 """The interface of all data sources: their shape is known when they are opened, their rows are read in ranges."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import MappingProxyType, TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, Self
 
 import numpy as np
 from numpy.typing import NDArray
@@ -21,7 +19,6 @@ if TYPE_CHECKING:
     from goco_mpi.data.input_file import InputFile
     from goco_mpi.linear.objectives.categorical import Layout
 
-T = TypeVar("T")
 Values = Literal["targets", "weights", "offsets", "fold_keys"]
 """The numbers of a row beside its features. Weights are positive. Offsets include the logarithm of the exposure. A fold
 key is the time of ``data.time``, or a hash of the group of ``data.groups``."""
@@ -136,7 +133,7 @@ class Source(ABC):
         is_all = wanted is None or (isinstance(wanted, slice) and wanted == slice(0, stop - start))
         return lambda: self.features(start, stop) if is_all else self.features(start, stop)[wanted]
 
-    def each_block(self, task_of: Callable[[int], Callable[[], T]], places: Iterable[int]) -> Iterator[T]:
+    def each_block[T](self, task_of: Callable[[int], Callable[[], T]], places: Iterable[int]) -> Iterator[T]:
         """Yield the results of a task for each of some ascending ranges of rows, which lie between the `cuts`."""
         return (task_of(place)() for place in places)
 

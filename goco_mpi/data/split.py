@@ -1,7 +1,5 @@
 """The division of samples into training rows, test rows and shards, as row numbers."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import zlib

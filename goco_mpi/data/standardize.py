@@ -4,8 +4,6 @@ The sums of each shard are computed by one rank and added in the order of the sh
 to the last bit for any number of ranks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -21,8 +21,6 @@ Each array is one file, as a file per shard is slow on parallel file systems. HD
 Parquet stores columns. The checksum is much faster than a CRC of all bytes, but misses changes that cancel.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """List the files that ``goco shard`` has written in a store."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re
@@ -21,7 +19,7 @@ _OPTIONAL = (names.ENCODING, names.WEIGHTS, names.OFFSETS, names.FOLD_KEYS)
 def _listed(manifest: Path, out: Path) -> list[str] | None:
     try:
         content = json.loads(manifest.read_bytes())
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return _of_damaged_manifest(out)
     match content:
         case {"schema_version": int(), "files": {names.CHUNKS: _}}:

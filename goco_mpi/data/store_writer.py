@@ -1,7 +1,5 @@
 """Writing a shard store from any source, with a few blocks of rows in memory."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

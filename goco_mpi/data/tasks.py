@@ -1,7 +1,5 @@
 """Running the tasks of reading on the cores of a rank, in order and in bounded memory."""
 
-from __future__ import annotations
-
 import itertools
 import queue
 import sys
@@ -9,11 +7,8 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
-from typing import Generic, TypeVar
 
 from goco_mpi.compute import threads
-
-T = TypeVar("T")
 
 RESULTS_AHEAD = 8
 """Results per thread that may wait in `in_lanes`. If each is as large as its text, parsing needs more than these."""
@@ -24,7 +19,7 @@ quiet = False
 """Whether this process prints neither progress nor notices about the data, as with ``--quiet``."""
 
 
-def in_order(tasks: Iterable[Callable[[], T]]) -> Iterator[T]:
+def in_order[T](tasks: Iterable[Callable[[], T]]) -> Iterator[T]:
     """Yield the results of tasks in their order. Each thread works at most one task ahead of the caller.
 
     Examples
@@ -47,7 +42,7 @@ def in_order(tasks: Iterable[Callable[[], T]]) -> Iterator[T]:
             yield started.popleft().result()
 
 
-def in_lanes(lanes: Iterable[Iterable[Callable[[], T]]], n_ahead: int = RESULTS_AHEAD) -> Generator[T, None, None]:
+def in_lanes[T](lanes: Iterable[Iterable[Callable[[], T]]], n_ahead: int = RESULTS_AHEAD) -> Generator[T]:
     """Yield the results of the tasks of all lanes in their order, as `in_order` does.
 
     A *lane* is a series of tasks that take long to hand out, such as the blocks of a compressed file. Each lane gets a
@@ -83,7 +78,7 @@ def in_lanes(lanes: Iterable[Iterable[Callable[[], T]]], n_ahead: int = RESULTS_
                 lane.stop()
 
 
-class _Lane(Generic[T]):
+class _Lane[T]:
     """A thread that submits tasks, and keeps for each a function that waits for its result."""
 
     def __init__(self, submitted: Iterable[Callable[[], T]], n_ahead: int) -> None:

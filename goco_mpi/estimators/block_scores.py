@@ -4,8 +4,6 @@ Any rank may ``compute`` the sums of a block. One rank must ``take`` them in the
 do not depend on the number of ranks.
 """
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Checks of the parameters, targets and weights of a fit. Passes over all rows run in threads."""
 
-from __future__ import annotations
-
 import math
 from numbers import Real
 from typing import Any

@@ -1,7 +1,5 @@
 """The weighted mean and variance of each column over all ranks, from the solver's pass for column statistics."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The parameter ``comm`` of the estimators: the ranks that it stands for, also in copies and pickles of a model."""
 
-from __future__ import annotations
-
 import copy
 import enum
 import os

@@ -4,8 +4,6 @@ A column has a coefficient for each category, so that only their differences hav
 coefficient from a group, and adds it to one that all rows of the group have too. It changes no output of a known row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
@@ -67,7 +65,7 @@ def contrasts(model: Any, named: Sequence[str], has_intercept: bool, option: str
         bases, notices = bases_with_errors(encoding, covariance, bases)
         moves += _moves_of_pairs(encoding, bases)
     if encoding is not None and bases:
-        columns = list(map(slice, encoding.starts, encoding.starts[1:]))
+        columns = list(map(slice, encoding.starts, encoding.starts[1:], strict=False))
         if not has_intercept:  # the first column takes its place
             del bases[0]
         moves += [(columns[place], base, INTERCEPT if has_intercept else columns[0]) for place, base in bases.items()]

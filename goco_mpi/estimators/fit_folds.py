@@ -1,7 +1,5 @@
 """The folds of a fit, from the parameter ``cv`` and the arguments ``groups`` and ``time``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from numbers import Integral

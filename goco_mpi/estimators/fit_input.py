@@ -1,7 +1,5 @@
 """Turn the arguments of ``fit`` into the pieces of rows that a rank holds, in the same way for all estimators."""
 
-from __future__ import annotations
-
 import re
 import warnings
 from collections.abc import Callable
@@ -9,7 +7,7 @@ from dataclasses import dataclass, field, fields, replace
 from functools import cache
 from itertools import zip_longest
 from pathlib import Path
-from typing import Any, Literal, TypeVar, cast
+from typing import Any, Literal, cast
 
 import numpy as np
 import scipy.sparse as sp
@@ -40,7 +38,6 @@ from goco_mpi.pieces.deal import JobSize
 from goco_mpi.pieces.ranks import Ranks, equal_part, tried
 from goco_mpi.pieces.sums import Computation, Sum, Sums
 
-T = TypeVar("T")
 Targets = Literal["none", "classes", "number", "numbers"]
 
 FREE_PARAMETERS = ("verbose", "n_jobs", "random_state", "copy", "copy_X", "precompute", "selection", "comm", "cv")
@@ -97,7 +94,7 @@ class FitInput:
         """Those `on_time`, and rank 0 if it answers: the directory of a fit may be on a disk that only it has."""
         return self.ranks.answering({rank: factor for rank, factor in self.on_time.late.items() if rank})
 
-    def over_parts(self, action: Callable[[Parts, Ranks], T]) -> T:
+    def over_parts[T](self, action: Callable[[Parts, Ranks], T]) -> T:
         """Return the result of a collective action in which one rank that is `on_time` has each piece. Collective."""
 
         def on(ranks: Ranks) -> T:

@@ -1,7 +1,5 @@
 """The steps of a linear model around its solver: the scales of the penalty, and the values without events."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,11 +1,9 @@
 """The state of a fit between two iterations, and the lines that ``verbose`` prints."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from goco_mpi.compute import threads
 from goco_mpi.compute.vectors import Array
@@ -16,7 +14,6 @@ from goco_mpi.linear.preparation import Preparation
 from goco_mpi.linear.solvers.state import InterimResult, Watch
 from goco_mpi.pieces.sums import Computation, Sums
 
-T = TypeVar("T")
 Iteration = tuple[int, int, float, float]
 """Target, iteration, seconds and loss."""
 FitState = tuple[dict[int, Any], list[Iteration]]
@@ -74,11 +71,11 @@ class FitProgress:
     def _n_of_path(self) -> int:
         return sum(fit.n_passes for fit in self.scores.fits) if self.scores else 0
 
-    def run(self, algorithm: Callable[[FitState], Sums[T]]) -> T:
+    def run[T](self, algorithm: Callable[[FitState], Sums[T]]) -> T:
         """Return the result of an algorithm that continues from the present state. Collective."""
         return self._run(Computation("fit", algorithm, (self.states, self.history)))
 
-    def _run(self, computation: Computation[T]) -> T:
+    def _run[T](self, computation: Computation[T]) -> T:
         return self._data.ranks.run(computation)
 
     def watch(self, target: int) -> Watch:

@@ -3,8 +3,6 @@
 The checksums of a record depend on the pieces. So the ranks join their rows to the earlier pieces to compare them.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace

@@ -5,8 +5,6 @@ just computed the first piece: rank 0, or a standby holder in its place. Every s
 As its disk may have failed, the other holders of that piece write one now and then, too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import socket
@@ -23,7 +21,7 @@ from goco_mpi.compute import threads
 from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.fit_input import FitInput, settings_of
-from goco_mpi.estimators.fit_progress import FitProgress, FitState, T
+from goco_mpi.estimators.fit_progress import FitProgress, FitState
 from goco_mpi.estimators.fit_resume import Change, RowsOfFit, continued
 from goco_mpi.linear.objectives import LinearLoss
 from goco_mpi.linear.paths.plan import PathPlan
@@ -139,7 +137,7 @@ class FitRun(FitProgress):
         self._directory.close()  # also after `finish`: only now can other nodes see the model
         super().__exit__(*error)
 
-    def _run(self, computation: Computation[T]) -> T:
+    def _run[T](self, computation: Computation[T]) -> T:
         """Run a computation, and count this rank's pieces and seconds in it."""
         work, own = self._work, self._ranks.holders.own(self._ranks.rank)
         counted_until_s, lock = 0.0, threading.Lock()

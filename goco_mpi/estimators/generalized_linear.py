@@ -1,7 +1,5 @@
 """Regression of counts and amounts with a link: `PoissonRegressor`, `GammaRegressor` and `TweedieRegressor`."""
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """``solver="goco"``: fit a linear model by exact GOCO (`goco_mpi.core.methods.goco_exact`), on all ranks."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import replace

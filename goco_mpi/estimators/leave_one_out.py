@@ -1,7 +1,5 @@
 """Let scikit-learn choose the penalty of a ridge regression on one rank, as it leaves out each row in a single fit."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -3,8 +3,6 @@
 The estimators are dataclasses. A parameter that an older pickle lacks therefore has its default.
 """
 
-from __future__ import annotations
-
 import copy
 import warnings
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Least squares with scikit-learn's parameters and attributes: `LinearRegression`, `Ridge`, `Lasso`, `ElasticNet`."""
 
-from __future__ import annotations
-
 import warnings
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, ClassVar, Self

@@ -1,7 +1,5 @@
 """Minimise the loss of a linear model over the rows of all ranks, for one target after the other."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, partial

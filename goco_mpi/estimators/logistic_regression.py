@@ -1,7 +1,5 @@
 """`LogisticRegression` with scikit-learn's parameters, loss and attributes."""
 
-from __future__ import annotations
-
 import warnings
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import Any, Self

@@ -1,7 +1,5 @@
 """`LogisticRegressionCV` with scikit-learn's parameters and attributes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from functools import partial
 from numbers import Integral

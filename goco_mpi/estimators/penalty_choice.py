@@ -1,7 +1,5 @@
 """The common part of the estimators that choose their penalty: the folds, the plan of the path, and the last fit."""
 
-from __future__ import annotations
-
 import contextlib
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
@@ -225,7 +223,7 @@ def checked_values(name: str, values: Any, or_zero: bool = True, at_most: float 
     """Return a parameter that lists some numbers."""
     try:
         found = np.atleast_1d(np.asarray(values, np.float64))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         found = np.empty(0)
     if found.ndim != 1 or not len(found) or not ((found >= 0.0 if or_zero else found > 0.0) & (found <= at_most)).all():
         lowest, highest = "at least 0" if or_zero else "above 0", f" and at most {at_most:g}" * (at_most < np.inf)

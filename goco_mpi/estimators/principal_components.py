@@ -1,7 +1,5 @@
 """`PCA` with the parameters and attributes of scikit-learn's, from sums over all rows."""
 
-from __future__ import annotations
-
 import warnings
 from dataclasses import KW_ONLY, dataclass
 from numbers import Integral, Real

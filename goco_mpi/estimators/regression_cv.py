@@ -1,7 +1,5 @@
 """The regressions that choose their penalty: `RidgeCV`, `LassoCV`, `ElasticNetCV`, and those with a link."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial

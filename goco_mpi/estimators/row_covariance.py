@@ -1,7 +1,5 @@
 """The covariance of the rows of all ranks and its eigenvectors, in threads and without a copy of the rows."""
 
-from __future__ import annotations
-
 from functools import cache
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The arguments ``offset`` and ``exposure`` of the linear models: numbers for each row, or the name of a column."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -121,7 +119,7 @@ def as_keys(arguments: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str,
 def _numbers(role: str, given: Any, n_rows: int) -> Array:
     try:
         values = np.asarray(given, np.float64)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ArgumentError(f"{role} must be numbers without gaps, or the name of a column.") from None
     if values.shape not in ((), (n_rows,)):
         raise ArgumentError(f"{role} must have one number for each of {n_rows} samples. Got shape {values.shape}.")

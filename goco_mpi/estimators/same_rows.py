@@ -1,11 +1,9 @@
 """Find out whether rows are the same: on all ranks or in a resumed fit; bit for bit, or but for rounding."""
 
-from __future__ import annotations
-
 import functools
 import math
 from collections.abc import Callable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -19,8 +17,6 @@ from goco_mpi.linear.objectives.features import Features, nbytes, view_of
 from goco_mpi.pieces.ranks import Ranks, equal_part
 from goco_mpi.pieces.sums import Computation, Sum, Sums
 from goco_mpi.pieces.terms import SparseTerm
-
-T = TypeVar("T")
 
 ROUNDING, ROUNDING_OF_SINGLE = 1e-9, 1e-4
 """Difference between the columns of two ranks, relative to their norm, that an earlier step may cause by rounding."""
@@ -40,7 +36,9 @@ LARGEST = 1e200
 """Takes the place of larger values. Gaps count as a usual number."""
 
 
-def check_same(ranks: Ranks, rows_in: Callable[[slice], WeightedRows], x: Features, settings: object, shared: T) -> T:
+def check_same[T](
+    ranks: Ranks, rows_in: Callable[[slice], WeightedRows], x: Features, settings: object, shared: T
+) -> T:
     """Compare this rank's rows and settings with those of others, without waiting for slow ones. Collective.
 
     All ranks compare a sample, which has all rows of small data. For larger ones, `check_pieces` must follow.

@@ -1,7 +1,5 @@
 """Score the fits of a path with a scorer of scikit-learn. That needs all held-out rows in one process."""
 
-from __future__ import annotations
-
 import copy
 import inspect
 import warnings

@@ -1,7 +1,5 @@
 """The parameter ``standard_errors`` of the linear models: its conditions and its sums."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

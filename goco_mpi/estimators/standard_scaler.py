@@ -1,7 +1,5 @@
 """`StandardScaler` with the statistics of the rows of all ranks."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Self
 

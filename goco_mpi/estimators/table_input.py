@@ -1,7 +1,5 @@
 """Files and data frames as the input of an estimator, with the encoding of their columns in ``encoding_``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The encoding of a table as a scikit-learn pipeline for pandas frames, whose pickle does not refer to this package."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Callable

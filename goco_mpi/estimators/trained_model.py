@@ -1,7 +1,5 @@
 """Turn a run directory into a fitted estimator."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import warnings

@@ -4,8 +4,6 @@ Outliers can have nearly all the curvature of a column, and lose it during a fit
 small. The curvature of the *bulk*, which is the other rows, stays. A rough fit judges its gradient by that.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from goco_mpi.compute.vectors import Array

@@ -1,7 +1,5 @@
 """Checksums of rows, at the speed of memory. Directories store them, so that their values must never change."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
 from functools import partial

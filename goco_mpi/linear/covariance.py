@@ -4,8 +4,6 @@ A contrast has an estimate if it is orthogonal to the stored null space. So any 
 test covers nested columns, constants and empty categories.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The largest eigenvalues of a covariance and their vectors: from the matrix, or from its products with blocks."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from goco_mpi.compute import threads

@@ -4,8 +4,6 @@ Each category has two *coordinates*: its positions in the two columns of a pair,
 That of a bin counts from 0. That of a word or a gap is negative, as these have no neighbours.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 

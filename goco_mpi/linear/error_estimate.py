@@ -10,8 +10,6 @@ along three directions, and the estimate is the gain of Newton's step among them
 Other directions may gain more. On real tables the estimate was mostly above 0.8 of the error, and at least 0.13.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 

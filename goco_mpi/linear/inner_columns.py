@@ -6,8 +6,6 @@ effect of the region over both, but a new postcode gets only the outer part. So 
 can explain, by a regression of the inner coefficients on their groups. An inner feature is a *cell*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A gap between training and test loss does not show that: the best penalty of wid
 that has learned noise is too sure of itself, so that its test loss falls if its outputs move towards a constant.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

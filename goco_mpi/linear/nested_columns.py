@@ -5,8 +5,6 @@ group, which is of no use. The groups are the connected components of a graph wh
 Each node has the *label* of the lowest node that is known to be in its group.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -143,7 +141,7 @@ def _completed(graphs: list[_Graph], positions: Callable[[int], Numbers]) -> Sum
 
     def proposed(graphs: list[_Graph], offsets: Numbers, is_sample: bool, piece: int) -> tuple[Numbers, Numbers]:
         nodes, labels = zip(*(graph.proposed(positions(piece), is_sample) for graph in graphs), strict=True)
-        return np.concatenate(list(map(np.add, offsets, nodes))), np.concatenate(labels)
+        return np.concatenate(list(map(np.add, offsets, nodes, strict=False))), np.concatenate(labels)
 
     complete, is_sample = [], True
     while graphs:

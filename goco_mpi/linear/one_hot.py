@@ -5,8 +5,6 @@ penalty has curvature in that direction, and a diagonal preconditioner overestim
 known, however. A solver therefore keeps its points *balanced*, which can save more than half of its steps.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 

@@ -8,8 +8,6 @@ A model that `only_predicts` is fitted *approximately*, which saves most passes 
 - All fits judge the coefficients of numbers by `goco_mpi.linear.bulk`, so that no outlier ends them early.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The preparation of samples for training, which a prediction must repeat."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Any
@@ -129,7 +127,7 @@ class Preparation:
         if self.category_starts is None:
             return table
         counts, starts, is_regression = self.category_counts, self.category_starts.tolist(), self.labels is None
-        columns = list(map(slice, starts, starts[1:]))
+        columns = list(map(slice, starts, starts[1:], strict=False))
         if (groups := self.category_groups) is not None and self.category_sizes is not None:
             known = Categories(starts, self.category_sizes, counts, is_regression)
             table = with_effects_outside(table, groups, known, intercept)

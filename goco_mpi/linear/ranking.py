@@ -9,8 +9,6 @@ References
 Munro & Paterson, "Selection and sorting with limited storage", Theoretical Computer Science 12, 1980.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

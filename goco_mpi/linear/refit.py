@@ -6,8 +6,6 @@ in the choice of its penalty, a test row has the weight 0.
 `score_and_refit` is the algorithm. The functions below it follow in the order of their use.
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Estimate how far gossip is from the optimum: roughly during its rounds, and with the exact solver after them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field

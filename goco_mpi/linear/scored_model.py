@@ -4,8 +4,6 @@ A solver leaves 0 for a bin without rows, and spreads an effect over a pair and 
 mends that from the rows of each category. So these rows are examined again, without those that are held out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, cast

@@ -3,8 +3,6 @@
 `best_constant` needs the rows in memory. A `Spread` gives its loss from one pass over rows that come in parts.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from functools import partial

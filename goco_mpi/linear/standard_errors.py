@@ -17,8 +17,6 @@ the way there. Such *separated* rows are left out of G, so that their coefficien
 The solver's preconditioner cannot serve for G, as it may be sampled, old or in single precision.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 from collections.abc import Callable

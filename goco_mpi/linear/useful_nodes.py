@@ -3,8 +3,6 @@
 The numbers for nodes are from ``python -m benchmarks scaling``; ``docs/performance.md`` has those for cores.
 """
 
-from __future__ import annotations
-
 import math
 
 ENTRIES_PER_ROUND = 2e6

@@ -8,8 +8,6 @@ The *outcomes* of a classification are its classes. Those of a regression with a
 above 0, which is an *event*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -4,8 +4,6 @@ With a variable such as ``OMP_PROC_BIND``, an OpenMP library binds the thread th
 of cores. New threads inherit that. scikit-learn and PyTorch each bring such a library.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -1,7 +1,5 @@
 """Send the messages of standby sums and partial means over MPI, without waiting for any rank."""
 
-from __future__ import annotations
-
 import time
 from array import array
 from collections import deque

@@ -1,7 +1,5 @@
 """Collect facts about a job on all ranks: nodes, cores, versions, clocks, run directory and network."""
 
-from __future__ import annotations
-
 import importlib
 import math
 import os

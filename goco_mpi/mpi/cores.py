@@ -1,7 +1,5 @@
 """Count the cores that this process, and its job on this node, may use."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import math
@@ -35,7 +33,7 @@ def cores_of(thread: int) -> frozenset[int]:
     """Return the cores of a thread or process, with 0 of the calling thread; none if they are unknown."""
     try:
         return frozenset(os.sched_getaffinity(thread))
-    except (AttributeError, OSError):  # macOS, or the thread has ended
+    except AttributeError, OSError:  # macOS, or the thread has ended
         return frozenset()
 
 

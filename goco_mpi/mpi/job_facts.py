@@ -1,7 +1,5 @@
 """Facts about a job, which its ranks collect for ``goco info --check`` and `goco_mpi.cluster.job_check` evaluates."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

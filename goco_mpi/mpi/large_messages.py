@@ -3,8 +3,6 @@
 ``mpi4py.util.pkl5`` does so, too, but gathers on a hidden communicator, which the failure of a rank does not revoke.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 This module imports neither numpy nor mpi4py, as BLAS reads its number of threads when numpy is first imported.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

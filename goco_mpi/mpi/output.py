@@ -1,13 +1,11 @@
 """The directory that a run, a fit or a training loop writes, and its status. This module does not start MPI."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from goco_mpi.errors import GocoError, InputError
 from goco_mpi.mpi.membership.own_signs import own
@@ -19,7 +17,6 @@ from goco_mpi.record.claim import Claim, Ticket, new_token
 FINAL_WRITE_LIMIT_S = 2.0
 """Time that a rank waits at the end of the run until its last status is written."""
 
-T = TypeVar("T")
 Check = Callable[[], None]
 """Called right before a file is replaced. It raises an InputError if another job has taken the directory."""
 
@@ -47,7 +44,7 @@ class OutputDirectory:
         self.claim = Claim(path, option)
         self._is_open = False
 
-    def open(
+    def open[T](
         self,
         prepare: Callable[[], T],
         any_error: bool = False,

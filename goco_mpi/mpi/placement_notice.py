@@ -1,7 +1,5 @@
 """Tell the user if the launcher has not placed the ranks as their batch script has asked."""
 
-from __future__ import annotations
-
 import functools
 import os
 import sys

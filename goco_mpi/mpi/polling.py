@@ -4,8 +4,6 @@ A blocking MPI call would keep a core busy, and could not be ended. `waitsome_un
 `wait` for a single request outside the rounds.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import time

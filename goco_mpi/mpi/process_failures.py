@@ -3,8 +3,6 @@
 With any other MPI the failure of a rank ends the job, and nothing here is used.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Iterator
 

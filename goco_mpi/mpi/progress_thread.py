@@ -1,17 +1,12 @@
 """Receive messages in a thread while the main thread computes a long gradient."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable
 from types import TracebackType
-from typing import TypeVar
 
 PERIOD_S = 3e-4
 """Time between two checks for messages."""
-
-T = TypeVar("T")
 
 
 class ProgressThread:
@@ -56,7 +51,7 @@ class ProgressThread:
         self._working.set()
         self._thread.join()
 
-    def run(self, function: Callable[..., T], *arguments: object) -> T:
+    def run[T](self, function: Callable[..., T], *arguments: object) -> T:
         """Return the result of a function; the thread takes in messages while the function runs.
 
         Raises

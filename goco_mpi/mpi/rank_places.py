@@ -3,8 +3,6 @@
 Each such call waits until a slow rank runs again.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from goco_mpi.mpi.start import LAUNCH, MPI, world_size

@@ -5,8 +5,6 @@ runs alone only on evidence that it is not the rank (`why_alone`). Any other one
 imports neither numpy nor MPI.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

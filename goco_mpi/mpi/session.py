@@ -1,7 +1,5 @@
 """The MPI session of a run: a private communicator, a check of its size, and errors that end the whole job."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import time
@@ -9,7 +7,7 @@ import traceback
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
 from types import TracebackType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from goco_mpi.compute import threads
 from goco_mpi.errors import DiskError, GocoError, RunError, SilenceError, as_disk_error, may_be_of_socket, out_of_memory
@@ -37,8 +35,6 @@ CHECK_S = 200e-6
 
 CLOCK_TRIALS = 5
 """Number of times that a rank requests the time of rank 0; the quickest answer counts."""
-
-T = TypeVar("T")
 
 
 class Session(Ranks):
@@ -239,7 +235,7 @@ class Session(Ranks):
         with self._needing_all():
             self.members.barrier()
 
-    def together(self, action: Callable[[], T], save: Callable[[], None] | None = None) -> T:
+    def together[T](self, action: Callable[[], T], save: Callable[[], None] | None = None) -> T:
         """See `Ranks`."""
         with self.saving_first(save):
             return self.members.together(action)
@@ -262,33 +258,33 @@ class Session(Ranks):
         """Guard a collective call at which ranks may arrive far apart."""
         return contextlib.nullcontext()
 
-    def from_root(self, action: Callable[[], T], any_error: bool = False) -> T:
+    def from_root[T](self, action: Callable[[], T], any_error: bool = False) -> T:
         """See `Ranks`."""
         with self._needing_all():
             return super().from_root(action, any_error)
 
-    def gather(self, part: T) -> list[T]:
+    def gather[T](self, part: T) -> list[T]:
         """See `Ranks`."""
         with self._needing_all():
             parts = large_messages.all_values(self.comm, part)
         self.members.unseen.clear()
         return parts
 
-    def gather_on_root(self, part: T) -> list[T]:
+    def gather_on_root[T](self, part: T) -> list[T]:
         """See `Ranks`."""
         with self._needing_all():
             return list(large_messages.one_by_one(self.comm, part))
 
-    def broadcast(self, value: T, root: int = 0) -> T:
+    def broadcast[T](self, value: T, root: int = 0) -> T:
         """See `Ranks`."""
         return cast("T", large_messages.broadcast(self.comm, value, root))
 
-    def exchange(self, parts: Mapping[int, T]) -> dict[int, T]:
+    def exchange[T](self, parts: Mapping[int, T]) -> dict[int, T]:
         """See `Ranks`."""
         with self._needing_all(), answers.turn(False):
             return large_messages.exchange(self.comm, parts)
 
-    def scatter(self, part: Callable[[int], T]) -> T:
+    def scatter[T](self, part: Callable[[int], T]) -> T:
         """See `Ranks`."""
         if not self.root:
             return cast("T", large_messages.receive(self.comm, 0))
@@ -296,7 +292,7 @@ class Session(Ranks):
             large_messages.send(self.comm, part(other), other)
         return part(0)
 
-    def without_late(
+    def without_late[T](
         self,
         action: Callable[[Ranks], T],
         can_spare: Callable[[Collection[int]], bool],
@@ -309,7 +305,7 @@ class Session(Ranks):
             result = timely.attempt(action, ends_in_gather)
         return AnsweringRanks(self, can_spare, timely.late), result
 
-    def share_tasks(self, holders: Sequence[Sequence[int]], do: Callable[[int], T]) -> dict[int, T]:
+    def share_tasks[T](self, holders: Sequence[Sequence[int]], do: Callable[[int], T]) -> dict[int, T]:
         """See `Ranks`. Fast ranks do the tasks of slow ones."""
         return TimelyRanks(self).share_tasks(holders, do)
 

@@ -1,20 +1,16 @@
 """Divide tasks among the ranks before or after the rounds, so that a slow rank does fewer of them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeVar
 
 from goco_mpi.errors import GocoError
 from goco_mpi.pieces.ranks import Ranks
 
 MAX_BEGUN = 2 / 3
 """Part of its tasks from which a rank gets no more help, as it is about to finish."""
-T = TypeVar("T")
 
 
-def share_tasks(
+def share_tasks[T](
     group: Ranks,
     holders: Sequence[Sequence[int]],
     do: Callable[[int], T],

@@ -4,8 +4,6 @@ Importing this module starts MPI, as importing ``mpi4py.MPI`` would. All other m
 the order of their imports does not matter.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Advice for a process whose MPI library allows too few calls from threads."""
 
-from __future__ import annotations
-
 import os
 
 from goco_mpi.mpi.launcher import THREAD_LEVELS

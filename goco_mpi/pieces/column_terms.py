@@ -3,8 +3,6 @@
 A piece, the sum of a rank's pieces and their messages then take time and space in proportion to these columns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property

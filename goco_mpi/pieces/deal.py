@@ -6,8 +6,6 @@ fewer pieces. If even its fixed work would delay the others, it becomes a *spare
 Work is counted in *entries*: one is the time that one thread takes for one stored number of the rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from functools import lru_cache
@@ -96,7 +94,7 @@ def _room(equal: PieceHolders, nodes: Sequence[Node], job: JobSize) -> list[int]
     piece_bytes = max(job.n_bytes / equal.n_pieces, 1.0)
     room = [int(node.n_bytes // piece_bytes) for node in nodes]
     n_held = [len(equal.held(rank)) for rank in range(equal.n_ranks)]
-    return room if sum(room) >= sum(n_held) else list(map(max, room, n_held))
+    return room if sum(room) >= sum(n_held) else list(map(max, room, n_held, strict=False))
 
 
 def _deal_among(

@@ -1,7 +1,5 @@
 """The ranks that hold the pieces of a sum: each piece has an owner, and standby holders with a copy."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import Counter

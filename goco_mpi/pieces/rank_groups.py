@@ -3,8 +3,6 @@
 With N ranks in one group each sends N - 1 messages for a sum. In about sqrt(N) groups it sends about 2 sqrt(N).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from functools import cached_property

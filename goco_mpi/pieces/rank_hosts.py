@@ -1,7 +1,5 @@
 """The hosts of the ranks. The ranks of one host are slow together and fail together."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 

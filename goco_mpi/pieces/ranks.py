@@ -1,10 +1,8 @@
 """The ranks that load data and train together, as one of them sees the others."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from types import MappingProxyType
-from typing import TypeVar, cast
+from typing import cast
 
 from goco_mpi.compute import threads
 from goco_mpi.errors import ArgumentError, DiskError, GocoError, as_disk_error
@@ -13,9 +11,6 @@ from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.sums import Computation, computed_alone
 from goco_mpi.pieces.terms import Term
 
-K = TypeVar("K")
-R = TypeVar("R")
-T = TypeVar("T")
 Failure = tuple[type[Exception], str]
 """The type and the text with which other ranks raise an error."""
 
@@ -31,7 +26,7 @@ def equal_part(n: int, part: int, n_parts: int) -> slice:
     return slice(n * part // n_parts, n * (part + 1) // n_parts)
 
 
-def tried(action: Callable[[], T], any_error: bool = False) -> tuple[T | None, Exception | None, Failure | None]:
+def tried[T](action: Callable[[], T], any_error: bool = False) -> tuple[T | None, Exception | None, Failure | None]:
     """Return the result of an action, or else its error and that for other ranks; see `Ranks.gather_or_raise`."""
     try:
         return action(), None, None
@@ -93,27 +88,27 @@ class Ranks:
     def barrier(self) -> None:
         """Wait for all ranks without using the core. Collective."""
 
-    def gather(self, part: T) -> list[T]:
+    def gather[T](self, part: T) -> list[T]:
         """Return the objects of all ranks in their order, on every rank. Collective."""
         return [part]
 
-    def gather_on_root(self, part: T) -> list[T]:
+    def gather_on_root[T](self, part: T) -> list[T]:
         """Do as `gather` on the root, and return an empty list on the other ranks. Collective."""
         return [part]
 
-    def broadcast(self, value: T, root: int = 0) -> T:
+    def broadcast[T](self, value: T, root: int = 0) -> T:
         """Return the value of one rank on every rank. Collective."""
         return self.gather(value)[root]
 
-    def scatter(self, part: Callable[[int], T]) -> T:
+    def scatter[T](self, part: Callable[[int], T]) -> T:
         """Return ``part(rank)``, which the root makes for one rank after the other. Collective."""
         return self.exchange({rank: part(rank) for rank in range(self.size if self.root else 0)})[0]
 
-    def exchange(self, parts: Mapping[int, T]) -> dict[int, T]:
+    def exchange[T](self, parts: Mapping[int, T]) -> dict[int, T]:
         """Send objects to some ranks; return those for this rank, by their sender and in that order. Collective."""
         return {rank: sent[self.rank] for rank, sent in enumerate(self.gather(parts)) if self.rank in sent}
 
-    def merged(self, parts: Mapping[K, T], merge: Callable[[list[T]], R]) -> dict[K, R]:
+    def merged[K, T, R](self, parts: Mapping[K, T], merge: Callable[[list[T]], R]) -> dict[K, R]:
         """Return for each key the result of ``merge`` on its objects of all ranks, in their order. Collective.
 
         Each key is merged by one rank, so that the work of a rank does not grow with the number of ranks.
@@ -125,13 +120,13 @@ class Ranks:
         results = self.gather(threads.each(merge, own, calls_blas=False))
         return {key: results[place % self.size][place // self.size] for place, key in enumerate(keys)}
 
-    def share_tasks(self, holders: Sequence[Sequence[int]], do: Callable[[int], T]) -> dict[int, T]:
+    def share_tasks[T](self, holders: Sequence[Sequence[int]], do: Callable[[int], T]) -> dict[int, T]:
         """Do each task on one of its holders, by default the first; return this rank's results by task. Collective."""
         return {task: do(task) for task, ranks in enumerate(holders) if ranks[0] == self.rank}
 
     # --- work without late ranks ---
 
-    def without_late(
+    def without_late[T](
         self,
         action: Callable[[Ranks], T],
         can_spare: Callable[[Collection[int]], bool],
@@ -159,7 +154,7 @@ class Ranks:
         """
         return self
 
-    def repeated(self, action: Callable[[Ranks], T]) -> T:
+    def repeated[T](self, action: Callable[[Ranks], T]) -> T:
         """Return the result of an action of several calls, the same on all ranks. Collective.
 
         `answering` ranks begin it again if one of them falls silent.
@@ -192,7 +187,7 @@ class Ranks:
     def bypass(self, slowness: Mapping[int, float]) -> None:
         """Make spare ranks `late`. Their action ends here, and the others get new numbers. Collective."""
 
-    def to_late(self, part: Callable[[int], T], senders: Iterable[int]) -> list[T]:
+    def to_late[T](self, part: Callable[[int], T], senders: Iterable[int]) -> list[T]:
         """Send ``part(rank)`` to each `late` rank, which returns those of its ``senders``. Collective."""
         return []
 
@@ -201,7 +196,7 @@ class Ranks:
 
     # --- actions that fail on all ranks or on none ---
 
-    def gather_or_raise(self, action: Callable[[], T], any_error: bool = False) -> list[T]:
+    def gather_or_raise[T](self, action: Callable[[], T], any_error: bool = False) -> list[T]:
         """Run an action on every rank, and return all results. Collective.
 
         Raises
@@ -228,13 +223,13 @@ class Ranks:
         if own is not None:  # of a late rank
             raise own
 
-    def on_all_ranks(self, action: Callable[[], T], any_error: bool = False) -> T:
+    def on_all_ranks[T](self, action: Callable[[], T], any_error: bool = False) -> T:
         """Do as `gather_or_raise`, but return the result of this rank, which is not sent. Collective."""
         results: list[T] = []
         self.gather_or_raise(lambda: results.append(action()), any_error)
         return results[0]
 
-    def from_root(self, action: Callable[[], T], any_error: bool = False) -> T:
+    def from_root[T](self, action: Callable[[], T], any_error: bool = False) -> T:
         """Run an action on the root, and return its result, or raise its error, on every rank. Collective.
 
         The root need not wait for the others.
@@ -244,7 +239,7 @@ class Ranks:
         self.raise_first([failure], error, any_error)
         return cast("T", result)
 
-    def together(self, action: Callable[[], T], save: Callable[[], None] | None = None) -> T:
+    def together[T](self, action: Callable[[], T], save: Callable[[], None] | None = None) -> T:
         """Run a collective action at an end, and again without the ranks that freeze or fail in it. Collective.
 
         If a rank is silent, the lowest one that has arrived calls ``save`` before it waits on.
@@ -280,7 +275,7 @@ class Ranks:
         """Take these holders for the next loading or the next sums. All ranks must do so; none waits."""
         self.holders = holders
 
-    def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
+    def run[T](self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
         """Return the result of a computation, with the same bits on every rank. ``term`` may wrap its own.
 
         Raises
@@ -293,11 +288,11 @@ class Ranks:
         assert self.size == 1  # the pieces of other ranks would be missing
         return computed_alone(computation, lambda own: self.holders.total(term or own))
 
-    def agree(self, name: str, value: T) -> T:
+    def agree[T](self, name: str, value: T) -> T:
         """Return the value that one of the ranks has passed, the same one on every rank."""
         return self.broadcast(value)
 
-    def send_copies(self, pieces: Mapping[int, T]) -> dict[int, T]:
+    def send_copies[T](self, pieces: Mapping[int, T]) -> dict[int, T]:
         """Send the pieces that this rank owns to their other holders; return all that it holds. Collective."""
         sent: dict[int, dict[int, T]] = {}
         for piece, part in pieces.items():

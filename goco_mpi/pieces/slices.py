@@ -10,12 +10,9 @@ head, are on every rank. A rank's *local* vector has its range, followed by the 
 The dots are 0. Scalar products count the common columns only in the first slice.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import pairwise
-from typing import TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -23,8 +20,6 @@ from numpy.typing import NDArray
 from goco_mpi.compute.vectors import Array
 from goco_mpi.pieces.column_terms import ColumnSet, Mask, concatenated, taken
 from goco_mpi.pieces.sums import Share, Sums, agreed
-
-T = TypeVar("T")
 
 MIN_SLICED = 1 << 16
 """Number of parameters from which slices save more time than their messages take."""
@@ -158,7 +153,7 @@ class Slices:
         """Return whether a vector has an element that is not 0. The answer is the same on all ranks."""
         return (yield from self.agreed(bool((yield from self.summed(np.array([float(vector.any())])))[0])))
 
-    def agreed(self, value: T) -> Sums[T]:
+    def agreed[T](self, value: T) -> Sums[T]:
         """Return the same bits on all ranks for a value from which each computes its slice, or decides to share one."""
         return value if self.are_whole else (yield from agreed(value))
 

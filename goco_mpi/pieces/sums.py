@@ -16,14 +16,12 @@ from them, may differ in the last bits. An algorithm therefore keeps one rule:
 `goco_mpi.protocol.standby.computations` runs a generator on many ranks, and `computed_alone` in one process.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 import zlib
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 import numpy as np
 
@@ -32,8 +30,6 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.pieces.column_terms import Mask
 from goco_mpi.pieces.terms import Term, dense, read_only
-
-T = TypeVar("T")
 
 FOLDED_LENGTH = 2048
 """Length to which the bits of a long array of floats are added up before their checksum is taken."""
@@ -156,11 +152,11 @@ class Entry:
     is_end: bool = False
 
 
-Sums = Generator[Sum | Share | Proposal | Team | Reached | Entering, Any, T]
+type Sums[T] = Generator[Sum | Share | Proposal | Team | Reached | Entering, Any, T]
 """An algorithm with a result of type T."""
 
 
-def agreed(value: T, is_own: bool = False) -> Sums[T]:
+def agreed[T](value: T, is_own: bool = False) -> Sums[T]:
     """Return the same bits on all ranks: the value of one of them. It must be possible to pickle it.
 
     A value ``is_own`` if it differs even between ranks that round alike, as a time does.
@@ -168,7 +164,7 @@ def agreed(value: T, is_own: bool = False) -> Sums[T]:
     return cast("T", (yield Proposal(value, is_own)))
 
 
-class Computation(Generic[T]):
+class Computation[T]:
     """An algorithm in progress. A driver answers its requests.
 
     Parameters
@@ -298,7 +294,7 @@ class Computation(Generic[T]):
         return cast("T", self.outcome)
 
 
-def computed_alone(computation: Computation[T], total: Callable[[Callable[[int], Term]], Array]) -> T:
+def computed_alone[T](computation: Computation[T], total: Callable[[Callable[[int], Term]], Array]) -> T:
     """Return the result of a computation in a process that can take the ``total`` of a term over all pieces."""
     computation.is_alone = True
     computation.start()
@@ -307,7 +303,7 @@ def computed_alone(computation: Computation[T], total: Callable[[Callable[[int],
     return computation.result()
 
 
-def in_one_piece(computation: Computation[T]) -> T:
+def in_one_piece[T](computation: Computation[T]) -> T:
     """Return the result of a computation on rows that are all in piece 0."""
     return computed_alone(computation, lambda term: dense(term(0)))
 

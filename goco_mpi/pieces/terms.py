@@ -1,7 +1,5 @@
 """The terms of a sum: arrays, or vectors that are given by their nonzero entries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any

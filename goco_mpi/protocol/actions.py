@@ -1,7 +1,5 @@
 """The actions that a rank's rounds ask their driver for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Exchange vectors by an allreduce: every rank waits for the mean over all ranks."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

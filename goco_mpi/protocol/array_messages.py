@@ -1,7 +1,5 @@
 """Messages with an array, and their form as vectors of numbers."""
 
-from __future__ import annotations
-
 import math
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Counters of one rank's rounds, gradients and messages: columns of ``ranks.csv``."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

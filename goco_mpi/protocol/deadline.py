@@ -1,7 +1,5 @@
 """Deadlines: a fixed number of seconds, or a multiple of the usual duration."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from itertools import islice

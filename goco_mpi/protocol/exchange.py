@@ -1,7 +1,5 @@
 """The interface between a rank's rounds and the exchange of its vectors with other ranks."""
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Compute a rank's gradients block by block, and decide which part of a late gradient the local step uses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import astuple, dataclass, field
 from itertools import chain

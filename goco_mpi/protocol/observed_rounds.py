@@ -1,7 +1,5 @@
 """The rounds of one rank as observers see them, whatever the method."""
 
-from __future__ import annotations
-
 import dataclasses
 import operator
 from abc import ABC, abstractmethod

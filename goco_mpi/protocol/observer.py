@@ -1,7 +1,5 @@
 """The base class of observers, which are called in a rank's rounds: checkpoints, stop conditions, records, progress."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

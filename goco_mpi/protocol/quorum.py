@@ -12,8 +12,6 @@ was late, was left out, or lacks the last mean. Otherwise it prints a notice, an
 made no step without the coordinator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from goco_mpi.errors import RunError, ranks_text

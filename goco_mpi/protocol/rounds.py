@@ -8,8 +8,6 @@ A slow rank sends and mixes in the middle of its gradient, as its old vector wou
 moves it beyond their newest round, or all ranks would skip gradients to catch up.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 from collections import deque

@@ -11,8 +11,6 @@ A writer may freeze at any line, and wake after another rank has written in its 
 or to a temporary name, and the next writer takes these names away. The renames of the first one then fail.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -71,7 +69,7 @@ def is_plain_file(path: Path) -> bool:
     """Return whether a path is a regular file, and no link to one."""
     try:
         return stat.S_ISREG(path.lstat().st_mode)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
 
 

@@ -1,7 +1,5 @@
 """Judge a run by the weights that its shards have received, and name the ranks at fault and the remedy."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Read the Linux control groups by which schedulers and containers limit a job."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

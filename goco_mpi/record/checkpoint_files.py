@@ -17,8 +17,6 @@ Every file is written atomically (`goco_mpi.record.atomic_files`), and names its
 still write while the next one begins.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools
@@ -305,7 +303,7 @@ class CheckpointFiles:
             if (not again and (path / _COMPLETE).exists()) or len(ranks_in(path)) < self._n_ranks:
                 return
             headers = [read_header(path, rank) for rank in range(self._n_ranks)]
-        except (DamagedError, OSError):  # another rank may have deleted it
+        except DamagedError, OSError:  # another rank may have deleted it
             return
         if all(header.get("job") == self._document.get("job") for header in headers):
             self._mark(path, {"rounds": [header["round"] for header in headers]})

@@ -11,8 +11,6 @@ Locks may be missing on Lustre, and NFS keeps the lock of a lost node. A rank ma
 rename. So the rank that replaces it takes its temporary files away, without which the rename fails.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -358,7 +356,7 @@ def _owner_of(content: bytes | None) -> Owner | None:
         return None
     try:
         owner = msgspec.json.decode(content.partition(b"\n")[0], type=Owner)
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         return Owner()
     return owner if owner.token.isalnum() else Owner()
 
@@ -383,6 +381,6 @@ def _start_of(pid: int) -> str | None:
     """Return when a process of this machine began; None if it has ended."""
     try:
         state, *fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return None if state in b"ZX" else fields[18].decode()

@@ -3,8 +3,6 @@
 The arguments of a program may have passwords, and users pass records and pages on.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 words: list[str] | None = None

@@ -1,7 +1,5 @@
 """Judge a run by its remaining error, and name the remedy."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from goco_mpi.config.layout import gossip_tolerance

@@ -1,7 +1,5 @@
 """The identity of the data of a run, which its checkpoints and ``run.json`` store under the key ``data``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

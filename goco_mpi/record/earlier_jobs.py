@@ -4,8 +4,6 @@ A record and a checkpoint belong to one run if they name the same first job. A r
 another one, though its record stays in the directory until the new run ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -4,8 +4,6 @@ A run is unfinished if ``--resume`` continues it without any change of its exper
 ``stop.time_limit_s``, which says nothing about the model. All rounds, a tolerance, a target and a callback finish it.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD

@@ -13,8 +13,6 @@ recorded, as they follow from the config and the round.
 The events stay in memory until the end, as a busy file system would stall the rounds.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Sequence
 from dataclasses import dataclass

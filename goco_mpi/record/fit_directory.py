@@ -12,8 +12,6 @@ deletes those of the other ranks, checks that the directory has nothing newer, a
 written since that check, the file is gone, and the rank begins again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

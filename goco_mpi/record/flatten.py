@@ -6,8 +6,6 @@ that a forged checkpoint cannot run a program. An object or array that is refere
 container is copied for each reference.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 from collections import deque

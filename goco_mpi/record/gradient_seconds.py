@@ -1,7 +1,5 @@
 """The mean time of a rank's gradients in a recorded run."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Sizes of the processor's caches."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 
@@ -30,7 +28,7 @@ def cache_bytes(level: int, folder: Path = CACHE_INFO) -> int | None:
             return int(digits) * UNITS.get(size[len(digits) :], 1)
     try:
         found = os.sysconf(f"SC_LEVEL{level}_{'DCACHE' if level == 1 else 'CACHE'}_SIZE")
-    except (ValueError, OSError):  # unknown on this system
+    except ValueError, OSError:  # unknown on this system
         return None
     return found if found > 0 else None
 

@@ -1,7 +1,5 @@
 """The speed of each host and its share of the rows, as ``deal`` in the result of a run."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Write and read the record of a training loop with partial means: a directory with the file ``loop.json``."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

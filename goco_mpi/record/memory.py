@@ -1,7 +1,5 @@
 """The memory that this process has used, and the memory that its job may use."""
 
-from __future__ import annotations
-
 import os
 import resource
 import sys

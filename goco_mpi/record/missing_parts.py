@@ -1,7 +1,5 @@
 """The states with which a run, and its replay, begin if the checkpoint lacks the files of some ranks."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from goco_mpi.compute.vectors import Array

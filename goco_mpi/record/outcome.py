@@ -1,7 +1,5 @@
 """The result of a run or a simulation, before it is written to a run directory."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 It replaces only an empty file, or one whose content shows that goco has written it for the same purpose.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

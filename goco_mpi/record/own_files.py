@@ -4,8 +4,6 @@ Each kind of directory has a *marker*: a JSON file that names the other files. A
 writes no symbolic links. A foreign file with a name of that kind is refused, as readers would take it for goco's.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Collection, Iterator

@@ -1,7 +1,5 @@
 """Find out whether a recorded result is of use."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any

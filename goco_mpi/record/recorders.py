@@ -1,7 +1,5 @@
 """Observers that keep in memory what the record of a run needs: parameters and costs, events, times."""
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import NDArray
 

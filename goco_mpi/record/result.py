@@ -1,7 +1,5 @@
 """The `Result` that `goco_mpi.train` and `goco_mpi.minimize` return, and how it follows from an outcome or a record."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

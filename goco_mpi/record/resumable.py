@@ -3,8 +3,6 @@
 The file of each rank repeats the content of ``complete.json``, which can thus be rebuilt.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Iterator

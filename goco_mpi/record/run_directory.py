@@ -14,8 +14,6 @@ A run directory is written atomically and contains these files:
 - ``start``: the checkpoint from which the run was resumed (``--resume``); the events begin there
 """
 
-from __future__ import annotations
-
 import csv
 import hashlib
 import json
@@ -24,7 +22,7 @@ import shutil
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 import numpy as np
 from numpy.typing import NDArray
@@ -78,8 +76,6 @@ HISTORY = (
     "shard_gradients",
 )
 """Columns of ``history.csv``. The last two are cumulative costs per rank: the mean over all ranks."""
-
-T = TypeVar("T")
 
 
 class DamagedRunError(InputError):
@@ -549,7 +545,7 @@ def read_tables(path: Path, name: str) -> list[NDArray[Any]]:
     return _load(file, read)
 
 
-def _load(file: Path, read: Callable[[BinaryIO], T]) -> T:
+def _load[T](file: Path, read: Callable[[BinaryIO], T]) -> T:
     try:
         with file.open("rb") as stream:  # numpy leaves a damaged archive open
             return read(stream)

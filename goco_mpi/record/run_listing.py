@@ -4,8 +4,6 @@
 files do not: they count as goco's if their content fits ``params.npy``. Times show nothing, as a copy changes them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re
@@ -38,7 +36,7 @@ _HISTORY_HEADER = b"round,wall_s,loss,suboptimality,"
 def _listed(record: Path, out: Path) -> list[str] | None:
     try:
         run = json.loads(record.read_bytes())
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return _of_damaged_record(record, out)
     match run:
         case {"schema_version": int(), "config": dict(), "environment": {"goco_mpi": _}, "result": dict()}:

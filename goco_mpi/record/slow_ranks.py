@@ -1,7 +1,5 @@
 """Find the slow ranks of a run from the times of their work, and name them with their hosts."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence

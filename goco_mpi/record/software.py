@@ -1,7 +1,5 @@
 """Versions of this package, of Python and of the libraries in use."""
 
-from __future__ import annotations
-
 import functools
 import platform
 import sys
@@ -71,6 +69,6 @@ def _git_revision() -> str | None:
             timeout=5,
             check=True,
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return None
     return done.stdout.strip()

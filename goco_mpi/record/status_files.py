@@ -13,8 +13,6 @@ A run never waits for these files. A reader ignores files that are missing or da
 Each rank always writes its own: ports are rarely open, rank 0 may be frozen, and a shared file would need locks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
@@ -163,6 +161,6 @@ def read(directory: Path) -> JobStatus | None:
             with contextlib.suppress(OSError, ValueError), (directory / f"rank{rank}").open("rb") as file:
                 values = json.decode(file.read())
                 ranks[rank] = RankStatus(rank, values, os.fstat(file.fileno()).st_mtime)
-    except (OSError, ValueError, KeyError, AttributeError):
+    except OSError, ValueError, KeyError, AttributeError:
         return None
     return JobStatus(job, ranks, begun_s)

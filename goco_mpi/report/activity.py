@@ -1,7 +1,5 @@
 """Compute when each rank was slow, skipped or suspected, from the events and the timeline of a run."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum

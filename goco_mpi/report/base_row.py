@@ -1,7 +1,5 @@
 """Compute how each feature changes a model's outputs from a *base row*, which has the base of each column."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -1,7 +1,5 @@
 """The coefficients of a trained model by name, in the units of the data."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Read runs and sweeps as variants of an experiment, and compare their costs to a target over several seeds."""
 
-from __future__ import annotations
-
 import contextlib
 import csv
 import json

@@ -1,7 +1,5 @@
 """Put together tables of texts, and print them on standard output."""
 
-from __future__ import annotations
-
 import math
 import re
 import sys

@@ -4,8 +4,6 @@ The progress is the remaining error (F - F*) / (F(start) - F*), in the column ``
 optimum F* is unknown it is the loss F / F(start).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 

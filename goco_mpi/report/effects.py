@@ -4,8 +4,6 @@ The *contribution* of a column to a row's output is the sum of its coefficients 
 deviation over the rows is the *spread* of the column. All other numbers are changes of the output from a base row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -100,7 +98,7 @@ class _Table:
         self._shares, self._deviations = np.zeros(len(self._names)), np.ones(len(self._names))
         if found.deviations is not None:
             self._deviations = found.deviations
-        for own in map(slice, self._starts, self._starts[1:]):
+        for own in map(slice, self._starts, self._starts[1:], strict=False):
             self._columns[own], self._shares[own] = own.start, _shares(self._deviations[own])
         numeric = self._encoding.numeric if self._encoding else []
         gaps = [place for place, column in enumerate(numeric) if column.has_gaps]
@@ -132,7 +130,7 @@ class _Table:
         A gap gets the mean of its number, so that the two are not correlated.
         """
         table = table - table.mean(axis=1, keepdims=True) if self._has_classes else table.copy()
-        for own in map(slice, self._starts, self._starts[1:]):
+        for own in map(slice, self._starts, self._starts[1:], strict=False):
             table[own] -= self._shares[own] @ table[own]
         is_number = np.arange(len(table)) < self._starts[0]
         variances = np.where(is_number, self._deviations**2, self._shares)[:, None] * np.square(table)

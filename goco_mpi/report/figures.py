@@ -1,7 +1,5 @@
 """Draw figures with matplotlib, in one style for files and for the page of ``goco report --html``."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

@@ -1,7 +1,5 @@
 """Print the record of an estimator's fit."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from statistics import median

@@ -1,7 +1,5 @@
 """Say in one or two sentences what happened in some runs, and what to do next."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

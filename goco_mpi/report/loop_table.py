@@ -1,7 +1,5 @@
 """Print the record of a training loop with partial means."""
 
-from __future__ import annotations
-
 from statistics import median
 
 from goco_mpi.record.loop_directory import OWN_DATA_ADVICE, LoopRecord, low_count_text

@@ -1,7 +1,5 @@
 """Compute from the events of a run how old the neighbours' vectors were when a rank mixed."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

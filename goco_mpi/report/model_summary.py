@@ -1,7 +1,5 @@
 """Describe the model of a run: its kind and data, its test scores with their baselines, and its penalty."""
 
-from __future__ import annotations
-
 import json
 import zipfile
 from collections.abc import Mapping
@@ -46,7 +44,7 @@ def _stored_target(record: RunRecord) -> str | None:
     try:
         with np.load(record.path / PREPARATION, allow_pickle=False) as arrays:
             target: str | None = json.loads(arrays["encoding"].tobytes())["target"]
-    except (OSError, KeyError, ValueError, EOFError, zipfile.BadZipFile):  # the table of coefficients names a damage
+    except OSError, KeyError, ValueError, EOFError, zipfile.BadZipFile:  # the table of coefficients names a damage
         return None
     return target
 

@@ -3,8 +3,6 @@
 It has no scripts, as a chart library would add megabytes.
 """
 
-from __future__ import annotations
-
 import shlex
 import zlib
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Show how a run or a fit has chosen its penalty: as a sentence, a table and a curve."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Mapping
 from dataclasses import dataclass

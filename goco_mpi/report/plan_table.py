@@ -1,7 +1,5 @@
 """Print the result of a plan on the terminal."""
 
-from __future__ import annotations
-
 from goco_mpi.config.reading import flat
 from goco_mpi.config.toml_text import inline
 from goco_mpi.errors import shell_word

@@ -1,7 +1,5 @@
 """Draw figures about the ranks of a run: their activity and time, the graph, the placement and the age of messages."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The kinds of files that ``goco report`` writes, and the marks by which it knows its own."""
 
-from __future__ import annotations
-
 import re
 from typing import BinaryIO
 

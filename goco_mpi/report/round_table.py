@@ -1,7 +1,5 @@
 """One round of a recorded run as a table: for which neighbours each rank waited, and which vectors it used."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Read a run directory for the page of ``goco report --html``, and compute what the page shows."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

@@ -1,7 +1,5 @@
 """Print the report of a single run, and tables that compare runs or the variants of an experiment."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

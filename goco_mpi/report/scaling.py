@@ -1,7 +1,5 @@
 """Read the runs of a scaling study, and compare their times on different numbers of ranks."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Mapping, Sequence

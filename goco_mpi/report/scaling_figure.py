@@ -1,7 +1,5 @@
 """Draw the time and the efficiency of a scaling study against the number of nodes."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Say why the times of a scaling study may not show the gain of more ranks."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Print the times and efficiencies of a scaling study."""
 
-from __future__ import annotations
-
 import math
 
 from goco_mpi.report.console import table_console

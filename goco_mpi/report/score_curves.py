@@ -1,7 +1,5 @@
 """Compare the test scores of variants: in a table, and in a figure against time, rounds and bytes."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Put together the figures of the page, each with a caption and a description for screen readers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Which ranks computed pieces of a standby sum for others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import numpy as np

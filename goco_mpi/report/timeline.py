@@ -5,8 +5,6 @@ References
 Google, "Trace Event Format", the JSON format of these viewers.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -5,8 +5,6 @@ functions of the method itself. A script decides which gradients and messages ar
 method also has a stacked form, `goco_mpi.simulate.matrix_rounds` computes the same rounds faster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import repeat

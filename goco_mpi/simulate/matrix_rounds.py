@@ -4,8 +4,6 @@ The methods are those of `goco_mpi.simulate.matrix`. A script decides which grad
 simulated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import numpy as np

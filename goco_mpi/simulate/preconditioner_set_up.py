@@ -1,7 +1,5 @@
 """Take the sums for the shared preconditioner in one process, with the same bits as the ranks of a run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial

@@ -4,8 +4,6 @@ The events say which gradient and which messages each rank used in each step. Th
 of the method itself. `goco_mpi.simulate.matrix_rounds` tests those functions independently.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence

@@ -12,8 +12,6 @@ both replays therefore go on to their own ends, in at most twice the rounds. As 
 may also agree in the last recorded round.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import zipfile
@@ -209,7 +207,7 @@ def _recorded_scaling(run: RunRecord) -> Scaling | None:
     try:
         with np.load(run.path / PREPARATION, allow_pickle=False) as arrays:
             return Scaling(arrays["shift"], arrays["scale"])
-    except (OSError, KeyError, ValueError, EOFError, zipfile.BadZipFile):  # it is then measured again
+    except OSError, KeyError, ValueError, EOFError, zipfile.BadZipFile:  # it is then measured again
         return None
 
 

@@ -1,7 +1,5 @@
 """Run an experiment in one process, in synchronous rounds: from a config to an outcome."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Run an experiment in simulated time: from a config to an outcome, with `goco_mpi.simulate.timed`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Fix the number of threads of numerical libraries, on which their rounding may depend."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ The times of gradients come from the timeline if the run recorded one, and other
 ``ranks.csv``. They include artificial delays, which the simulation therefore must not add again.
 """
 
-from __future__ import annotations
-
 import math
 import warnings
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Find gradients that the program has assigned to ``.grad``. Only a backward pass averages gradients."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Keep the best state of a module on every rank, so that it does not depend on one leader."""
 
-from __future__ import annotations
-
 import copy
 import math
 from collections.abc import Collection, Mapping

@@ -1,7 +1,5 @@
 """Make all ranks use the same learning rate in a step, also if they change it at different times."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from numbers import Real

@@ -1,7 +1,5 @@
 """Average the gradients of a module over the ranks that are ready, in a training loop of the user's own."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -1,7 +1,5 @@
 """Find out whether the saved state of a `Sampler` belongs to a dataset, without running any code of the dataset."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence, Sized
 from typing import Any

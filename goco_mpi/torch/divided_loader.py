@@ -1,7 +1,5 @@
 """Divide the draws of any sampler or batch sampler of a ``DataLoader`` between the ranks."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import itertools
@@ -64,7 +62,7 @@ class DividedDraws:
 
         try:
             len(self)
-        except (TypeError, NotImplementedError):
+        except TypeError, NotImplementedError:
             return copies()
         with _seeded(self._seed, self._epoch):
             return list(copies())
@@ -123,7 +121,7 @@ def divided(loader: Any, rank: int, n_ranks: int, seed: int, epoch: int, gather:
 def _has_rows(dataset: Any) -> bool:
     try:
         return len(dataset) > 0
-    except (TypeError, NotImplementedError):
+    except TypeError, NotImplementedError:
         return False
 
 

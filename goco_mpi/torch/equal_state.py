@@ -1,7 +1,5 @@
 """Compare the whole state of all ranks, and make it equal: at the start and at the end of a training."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Copies of the gradients of a module in main memory, from where MPI sends them."""
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import weakref

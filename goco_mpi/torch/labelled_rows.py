@@ -1,7 +1,5 @@
 """Read rows of a PyTorch dataset by their numbers, as the inputs of a module and their targets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

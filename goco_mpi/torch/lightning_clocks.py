@@ -1,7 +1,5 @@
 """Let all ranks act on Lightning's options that go by the clock after the same step."""
 
-from __future__ import annotations
-
 import math
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """The place of a rank in Lightning's training loop. Only this file reads the private counters of that loop."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Train a LightningModule on all ranks of an MPI job, without waiting for slow ones within an epoch."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from typing import Any

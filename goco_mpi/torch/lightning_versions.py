@@ -1,7 +1,5 @@
 """The versions of Lightning that `LightningStrategy` supports. It uses private names of Lightning's loops."""
 
-from __future__ import annotations
-
 import re
 
 OLDEST, NEWEST = (2, 4), (2, 6)

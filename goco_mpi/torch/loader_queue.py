@@ -1,7 +1,5 @@
 """Find the samples that a ``DataLoader`` with workers has drawn, but has not given to the loop yet."""
 
-from __future__ import annotations
-
 import inspect
 import weakref
 from collections import Counter, deque

@@ -1,7 +1,5 @@
 """Average numbers such as the loss over the ranks, in the messages of the next gradient."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -1,20 +1,16 @@
 """The hooks by which PyTorch reports backward passes and steps of optimizers."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 import torch
 from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
 
 from goco_mpi.torch.trained_parameters import TrainedParameters
 
-F = TypeVar("F", bound=Callable[..., Any])
 
-
-def untraced(function: F) -> F:
+def untraced[F: Callable[..., Any]](function: F) -> F:
     """Return a function that runs as plain Python inside of ``torch.compile``, with all that it calls."""
     return cast("F", torch.compiler.disable(function))
 

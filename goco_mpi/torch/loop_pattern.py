@@ -4,8 +4,6 @@ A late rank joins the others at their next ``backward()``. That is right only if
 after every ``backward()``. It does not with two optimizers that take turns, or with accumulation without ``no_sync``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Give all ranks the buffers of one rank, as `DistributedDataParallel` does before each forward pass."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import torch

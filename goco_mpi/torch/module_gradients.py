@@ -1,7 +1,5 @@
 """The gradients of all parameters in a step: dense ones in a vector, and sparse ones beside it."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Any

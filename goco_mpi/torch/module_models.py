@@ -4,8 +4,6 @@ Ranks exchange only the trained parameters. BatchNorm gets its statistics from a
 before each evaluation, so that they belong to the evaluated parameters, and are the same on all ranks.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from functools import cached_property

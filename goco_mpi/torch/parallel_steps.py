@@ -1,7 +1,5 @@
 """The steps of one rank behind `DataParallel`: from the events of the loop to partial means, and back."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Average the running statistics of BatchNorm at the end of a training."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

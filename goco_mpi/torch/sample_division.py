@@ -1,7 +1,5 @@
 """The shards of a `Sampler`, and the samples that their holders have used, also across changes of the ranks."""
 
-from __future__ import annotations
-
 import base64
 import functools
 from collections.abc import Mapping, Sequence

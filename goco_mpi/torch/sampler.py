@@ -1,7 +1,5 @@
 """Draw the samples of each rank, so that all samples are seen equally often although ranks have different speeds."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator, Sequence, Sized
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The order in which one of the ranks that hold a shard draws its samples."""
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import NDArray
 

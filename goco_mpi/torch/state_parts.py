@@ -4,8 +4,6 @@ The late rank names its frozen parameters, its buffers and the tensors of its fo
 The donors leave out those of theirs that have the same ones. So it does not matter when or how a value changed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import pickle
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The note that each rank sends to all others with its gradient, and the comparison of the notes of a step."""
 
-from __future__ import annotations
-
 import functools
 import operator
 import pickle

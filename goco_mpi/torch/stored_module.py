@@ -1,7 +1,5 @@
 """Load the result of a run into a module. It executes nothing that the record names."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

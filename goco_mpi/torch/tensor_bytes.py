@@ -1,7 +1,5 @@
 """Tensors of any type as bytes, and checksums of them."""
 
-from __future__ import annotations
-
 import io
 import pickle
 import zlib

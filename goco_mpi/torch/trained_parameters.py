@@ -1,7 +1,5 @@
 """The parameters and optimizers of a training, numbered in the same way on all ranks."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

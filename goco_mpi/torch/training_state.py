@@ -1,7 +1,5 @@
 """The state of a training loop, which is equal on all ranks."""
 
-from __future__ import annotations
-
 import zlib
 from collections import OrderedDict, deque
 from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@
 and their new rows. The training rows stay in their own order, and no tool scales the features.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import io

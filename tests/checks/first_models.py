@@ -5,8 +5,6 @@ their new rows. It runs the experiment that ``goco init`` writes, with these key
 new rows, relative to that of a constant. For a regression that is 1 - R2.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import io

@@ -4,8 +4,6 @@
 ``goco init`` writes, GOCO on 8 ranks, and prints the loss of GOCO on new rows over that of the default method.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import subprocess

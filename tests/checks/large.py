@@ -4,8 +4,6 @@ It starts, trains, replays and ends, and what it took is printed: seconds, and m
 first, on as many ranks. The exit code is 1 if anything fails, the machine's memory permitting.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

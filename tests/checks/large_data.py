@@ -8,8 +8,6 @@
 The exit code is 1 if anything fails.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

@@ -97,7 +97,7 @@ def measure(case, modules, repeats):
         began = time.process_time()
         loss = objective.loss_and_gradient(params, own, out)
         seconds[module], results[module] = min(seconds[module], time.process_time() - began), (np.array(loss), out)
-    errors = [max(map(kernel_check.relative_error, results[module], results[None])) for module in modules]
+    errors = [max(map(kernel_check.relative_error, results[module], results[None], strict=False)) for module in modules]
     return errors, [seconds[module] for module in modules]
 
 

@@ -9,8 +9,6 @@ for several ranks. Needs an index that pip can ask, for the dependencies.
 With ``--git``, pip installs the last commit from a git URL instead, and compiles the kernels.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

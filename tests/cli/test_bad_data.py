@@ -1,7 +1,5 @@
 """Data that cannot be used are refused in one sentence, the same from Python and from the command line."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

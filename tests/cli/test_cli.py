@@ -1,7 +1,5 @@
 """The command ``goco`` as a user runs it, with real processes and a real launcher."""
 
-from __future__ import annotations
-
 import contextlib
 import csv
 import io

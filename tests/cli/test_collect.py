@@ -1,7 +1,5 @@
 """Collect and report the runs of job arrays. Simulations take the place of the jobs."""
 
-from __future__ import annotations
-
 import csv
 import re
 import shlex

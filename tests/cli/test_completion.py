@@ -1,7 +1,5 @@
 """``goco completion``: what bash offers for the beginning of a command line."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

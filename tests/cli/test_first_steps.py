@@ -1,7 +1,5 @@
 """From data to a first experiment: ``goco init``, ``goco check`` and ``goco schema``."""
 
-from __future__ import annotations
-
 import json
 import tomllib
 from pathlib import Path

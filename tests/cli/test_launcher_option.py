@@ -1,7 +1,5 @@
 """The launcher of ``--mpiexec``."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

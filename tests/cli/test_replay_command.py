@@ -1,7 +1,5 @@
 """``goco replay`` with real runs, and with run directories that were changed."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The numbers of nodes on which ``goco jobscript --scaling`` runs an experiment."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``goco watch`` with a real job of two ranks, and without a job."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

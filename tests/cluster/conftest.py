@@ -1,7 +1,5 @@
 """Tests marked ``cluster`` only run with -m cluster. They are skipped if a requirement is missing."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable

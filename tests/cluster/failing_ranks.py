@@ -10,8 +10,6 @@ With ["full disk"] it cannot write the record, and is late in the same way. Othe
 "evaluation", or at one of MOMENTS.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import json

@@ -1,7 +1,5 @@
 """Copy the job scripts of the repository with a site.sh for this machine, and check the results of their runs."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import sys

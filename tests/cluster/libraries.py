@@ -1,7 +1,5 @@
 """The MPI libraries of a site, each as the lines that loading its module would run."""
 
-from __future__ import annotations
-
 import functools
 import shlex
 import shutil

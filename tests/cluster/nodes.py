@@ -11,8 +11,6 @@ A sleep does not show what TCP and MPI do with a lost link. A bad link is a proc
 kernels lack netem. The nodes share cores, so one gains when another waits; ``benchmarks/slow_jobs`` avoids that.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import math

@@ -3,8 +3,6 @@
 Jobs are submitted on node0, and run on node1, node2, ... Each rank of ``goco run`` notes its variables.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

@@ -3,8 +3,6 @@
 All files are in a temporary directory, and all processes are ended by their numbers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

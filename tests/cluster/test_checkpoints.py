@@ -1,7 +1,5 @@
 """Checkpoints when processes are killed at random moments, a disk is full, or a directory is not writable."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

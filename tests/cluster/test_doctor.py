@@ -1,7 +1,5 @@
 """``goco info --check``, with facts about a job made by hand and with real jobs."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

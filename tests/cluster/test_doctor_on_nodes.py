@@ -1,7 +1,5 @@
 """The job check on nodes with a network between them, one of which has a large latency."""
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from collections.abc import Callable

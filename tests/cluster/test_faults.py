@@ -1,7 +1,5 @@
 """The evaluation of disturbed runs: counts in a window of time, and the table of the benchmark ``faults``."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

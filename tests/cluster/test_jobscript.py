@@ -1,7 +1,5 @@
 """The options of ``goco jobscript``, and the example scripts. Other tests of this folder run the scripts."""
 
-from __future__ import annotations
-
 import runpy
 import shlex
 from pathlib import Path

@@ -5,8 +5,6 @@
 mpijobs.kubeflow.org -o yaml`` prints it, too. To check the jobs against it, set GOCO_MPIJOB_CRD to its path.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import runpy

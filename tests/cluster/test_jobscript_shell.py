@@ -3,8 +3,6 @@
 In tests/cluster they run under real schedulers and launchers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Ranks on emulated nodes with TCP between them, and faults of one node."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Ranks that are killed: with Open MPI and ULFM the others continue, otherwise the job ends at once."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The page of ``goco report --html`` in a browser (headless Chromium), at two widths, light and dark."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Check the scripts of the repository with shellcheck."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The hosts, threads and variables that the ranks of a batch script report, for each scheduler and MPI library."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 

@@ -1,7 +1,5 @@
 """The job scripts of the repository on a real Slurm with four nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import csv
 import json

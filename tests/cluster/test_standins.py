@@ -1,7 +1,5 @@
 """The PBS and LSF scripts of the repository, with stand-ins of qsub and bsub on four emulated nodes."""
 
-from __future__ import annotations
-
 import signal
 
 import jobs

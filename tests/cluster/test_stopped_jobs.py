@@ -1,7 +1,5 @@
 """Jobs with --requeue that a real Slurm, a stand-in of LSF, or their user stops."""
 
-from __future__ import annotations
-
 import signal
 
 import jobs

@@ -1,7 +1,5 @@
 """`goco watch`, with a status made by hand."""
 
-from __future__ import annotations
-
 import io
 import math
 from typing import Any

@@ -1,7 +1,5 @@
 """Limit the processor time of a process by a cgroup, or by stopping and continuing it in turn."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

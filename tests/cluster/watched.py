@@ -1,14 +1,11 @@
 """Disturb a run on emulated nodes during its rounds, and evaluate the work of its ranks in that time."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 import numpy as np
 from nodes import Nodes, NodesError
@@ -20,8 +17,6 @@ from goco_mpi.report.timeline import MIXED
 
 START_LIMIT_S = 120.0
 END_LIMIT_S = 120.0
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -42,7 +37,7 @@ def during(begin: Callable[[], None], lasts_s: float, end: Callable[[], None]) -
     return window
 
 
-def run(
+def run[T](
     nodes: Nodes,
     mpiexec: Sequence[str],
     experiment: Path,

@@ -4,8 +4,6 @@ It creates two TAP devices in its network namespace, and passes frames between t
 kernels have no netem; this program only needs /dev/net/tun.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

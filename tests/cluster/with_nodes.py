@@ -5,8 +5,6 @@
 ``{mpiexec}`` is replaced by the launcher with the options that place rank i on node i. Needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

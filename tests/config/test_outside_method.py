@@ -1,7 +1,5 @@
 """Methods from outside the package. docs/adding-a-method.md has another one, in code blocks that tests run."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Least squares with different shards on a simulated network, with results from theory for comparison."""
 
-from __future__ import annotations
-
 import numpy as np
 from experiment_tables import changed
 from hessians import hessian

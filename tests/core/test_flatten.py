@@ -1,7 +1,5 @@
 """The state of a run is the same after it was converted to JSON and arrays, for every method."""
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Spreading the newest value of every rank with gossip messages."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

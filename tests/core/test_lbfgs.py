@@ -1,7 +1,5 @@
 """L-BFGS on exact sums: its optimum is scipy's, and no slow, sleeping or failed rank changes its steps."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 from typing import Any

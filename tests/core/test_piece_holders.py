@@ -1,7 +1,5 @@
 """Which ranks hold the pieces of a sum."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections import Counter
 

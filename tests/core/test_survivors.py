@@ -1,7 +1,5 @@
 """Weights and losses of the survivors, and convergence of exact methods after failures."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 import scripted_failures

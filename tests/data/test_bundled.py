@@ -1,7 +1,5 @@
 """The small data sets are those of scikit-learn, however they are read."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from sklearn import datasets

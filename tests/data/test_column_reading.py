@@ -101,7 +101,7 @@ def test_years_of_two_digits_need_their_century(capsys):
     assert "2055-07-16" in capsys.readouterr().err
     wanted = days("1955-07-16", "2000-02-29", "1975-12-31")
     assert read(cells, first_year=1925)[1].tolist() == wanted
-    model = fit("a,y\n" + "".join(map("{},{}\n".format, cells, wanted)), first_year=1925)
+    model = fit("a,y\n" + "".join(map("{},{}\n".format, cells, wanted, strict=False)), first_year=1925)
     np.testing.assert_allclose(model.to_sklearn().predict(pd.DataFrame({"a": cells})), wanted)
 
 

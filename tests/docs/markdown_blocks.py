@@ -1,7 +1,5 @@
 """The code blocks of a page, and what its inline code names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path

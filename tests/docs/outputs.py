@@ -4,8 +4,6 @@
 the language ``text`` with the title *output*. The commands run with up to 8 ranks.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

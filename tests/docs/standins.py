@@ -5,8 +5,6 @@ Only what this machine has not (batch schedulers), and what would take minutes (
 that its files, targets and extras exist. Started as ``standins.py TITLE COMMAND ARGUMENTS``.
 """
 
-from __future__ import annotations
-
 import configparser
 import os
 import re

@@ -10,8 +10,6 @@ A ``text`` block with the title *output* has the output of the block before it. 
 test compares them with the present output, without its numbers.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The reference that the site makes, and the links of all pages."""
 
-from __future__ import annotations
-
 import importlib.util
 import re
 import sys

@@ -1,7 +1,5 @@
 """The headings of the page on troubleshooting are messages of the package, so that users find what they see."""
 
-from __future__ import annotations
-
 import ast
 import re
 from functools import cache

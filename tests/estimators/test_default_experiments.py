@@ -1,7 +1,5 @@
 """Experiments at their defaults converge, and score as scikit-learn's models at theirs."""
 
-from __future__ import annotations
-
 import warnings
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Linear models have the coefficients of scikit-learn's, and refuse bad input in one sentence."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 from collections.abc import Callable

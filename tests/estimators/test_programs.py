@@ -1,7 +1,5 @@
 """Programs of users: a script of scikit-learn with another import, started with and without a launcher."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A run directory as a model of scikit-learn: it predicts what the run's own parameters do."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

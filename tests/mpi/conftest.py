@@ -1,7 +1,5 @@
 """Common fixtures of the tests on MPI."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Gossip without gradients: a test calls the exchange in the order in which a rank's rounds do."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Sequence

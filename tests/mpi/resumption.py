@@ -1,7 +1,5 @@
 """Check that a scripted run that was stopped and resumed is bitwise identical to one that was not stopped."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Iterator, Sequence

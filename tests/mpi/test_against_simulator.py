@@ -1,7 +1,5 @@
 """Scripted runs on MPI end in the same parameters as the simulator."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

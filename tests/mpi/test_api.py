@@ -1,7 +1,5 @@
 """The functions train and minimize, on the caller's communicator."""
 
-from __future__ import annotations
-
 import signal
 import time
 from dataclasses import fields

@@ -1,7 +1,5 @@
 """Runs with a master on MPI: compared with the simulator or their replay, and with slow ranks."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

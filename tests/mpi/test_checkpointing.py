@@ -1,7 +1,5 @@
 """Checkpoints of runs on MPI. Resumed runs are compared with whole runs if scripted, otherwise with their replay."""
 
-from __future__ import annotations
-
 import math
 import shutil
 from dataclasses import dataclass

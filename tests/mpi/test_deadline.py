@@ -1,7 +1,5 @@
 """Wait for MPI requests until a deadline."""
 
-from __future__ import annotations
-
 import math
 import time
 

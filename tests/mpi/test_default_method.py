@@ -1,7 +1,5 @@
 """A run at the defaults, started as users do."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Facts that the ranks of a job collect for ``goco info --check``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

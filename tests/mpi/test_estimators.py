@@ -1,7 +1,5 @@
 """Estimators on real ranks: the same coefficients as in one process, also with slow ranks."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The exchanges on MPI, without gradients: mixed vectors, waits for neighbours, and the end of a run."""
 
-from __future__ import annotations
-
 import math
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """The gradients of one rank, with each policy for late ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """The facts in a launcher's variables, and the number of threads of a rank."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

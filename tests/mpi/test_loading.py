@@ -1,7 +1,5 @@
 """Load data on several ranks, each with its own shards, and compare with one process that has all data."""
 
-from __future__ import annotations
-
 import gc
 from pathlib import Path
 from typing import Any

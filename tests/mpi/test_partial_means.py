@@ -1,7 +1,5 @@
 """Means of gradients on real ranks, some of which are slow or stopped."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from pathlib import Path

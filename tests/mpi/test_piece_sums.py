@@ -1,7 +1,5 @@
 """Sums over pieces on real ranks, some of which are slow or stopped."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The progress thread takes in messages while a function computes, and never at the same time as the main thread."""
 
-from __future__ import annotations
-
 import threading
 import time
 from functools import partial

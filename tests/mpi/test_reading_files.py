@@ -1,7 +1,5 @@
 """Runs on files of several formats, compared with the simulator."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from resumption import common_directory

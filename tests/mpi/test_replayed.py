@@ -1,7 +1,5 @@
 """Replay asynchronous runs from their events, to check that they followed the equations."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import math

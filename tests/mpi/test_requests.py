@@ -1,7 +1,5 @@
 """Requests from outside to stop a run: signals, a file, and the end of the job."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

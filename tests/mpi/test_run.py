@@ -1,7 +1,5 @@
 """Whole runs on MPI with slow ranks, delays, deadlines and divergence."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The session of a job: collective calls, and errors on one or all ranks."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A signal ends a program that trains several times."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

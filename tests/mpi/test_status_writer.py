@@ -1,7 +1,5 @@
 """The status that a rank writes while it trains, without MPI: a stand-in for the rank, and real files."""
 
-from __future__ import annotations
-
 import threading
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs that are asked to end from outside: real ranks, real signals, a real file."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Runs that stop before their last round, on all ranks by the decision of one."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs on a shard store."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -4,8 +4,6 @@ Tests with real failures are in tests/cluster. Here a rank leaves its rounds, an
 rounds, with any MPI.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import time

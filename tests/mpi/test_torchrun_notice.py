@@ -1,7 +1,5 @@
 """Processes of torchrun, each of which is an MPI job of one rank, get a notice."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from mpi4py import MPI

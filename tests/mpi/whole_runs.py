@@ -1,7 +1,5 @@
 """Common parts of the tests of whole runs: two problems, and checks of the result."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

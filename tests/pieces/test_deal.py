@@ -15,7 +15,7 @@ LARGE, SMALL = JobSize(1e13, 1e3, 1e9), JobSize(1e7, 1e6, 1e9)
 def deal(slowness, job, n_bytes=1e12, hosts=None, **options):
     n_ranks = len(slowness)
     equal = PieceHolders(default_n_pieces(n_ranks), n_ranks, **options).on_hosts(hosts or range(n_ranks))
-    return dealt(equal, tuple(map(Node, slowness, slowness, np.resize(n_bytes, n_ranks).tolist())), job)
+    return dealt(equal, tuple(map(Node, slowness, slowness, np.resize(n_bytes, n_ranks).tolist(), strict=False)), job)
 
 
 def n_owned(holders):

@@ -1,7 +1,5 @@
 """The channels with a model of the network: the newest vector is never lost, and no buffer is changed while in use."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

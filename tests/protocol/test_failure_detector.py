@@ -1,7 +1,5 @@
 """The failure detector, which decides for which neighbours a rank waits."""
 
-from __future__ import annotations
-
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 

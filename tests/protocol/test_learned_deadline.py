@@ -1,7 +1,5 @@
 """Fixed deadlines, and automatic ones that follow from observed durations."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """The rules of a partial mean with scripted ranks and messages: who is slow, stops or fails, and when."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

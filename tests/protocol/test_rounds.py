@@ -1,7 +1,5 @@
 """The rounds of one rank, driven by a script without MPI. A block of a gradient takes one second."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """The standby sum, on the simulated network."""
 
-from __future__ import annotations
-
 import itertools
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The sum of the gradients of one step, with messages that a test delivers."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import numpy as np
@@ -127,7 +125,10 @@ def test_tensors_leave_without_a_copy_and_may_arrive_in_any_order(halves, monkey
     for name, value in (("BUCKET_BYTES", 120), ("MIN_PIECE_BYTES", 1), ("N_EXACT", 30)):
         monkeypatch.setattr(step_sum, name, value)
     numbers = 3 * np.random.default_rng(0).integers(20, size=(3, 90)).astype(np.float32)
-    sums, gradients = members(3, 90, "float32", halves), list(map(Scattered, numbers, ([4, 13, 15, 44], [14], [])))
+    sums, gradients = (
+        members(3, 90, "float32", halves),
+        list(map(Scattered, numbers, ([4, 13, 15, 44], [14], []), strict=False)),
+    )
     for one, gradient in zip(sums, gradients, strict=True):
         one.finish(gradient, 0.5, True, b"")
     shared = [len(sent.value) for sent in sums[0]._outboxes[1] if np.shares_memory(sent.value, numbers)]

@@ -1,7 +1,5 @@
 """The wait policy, with times that the tests set."""
 
-from __future__ import annotations
-
 import math
 from types import SimpleNamespace
 

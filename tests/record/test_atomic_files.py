@@ -1,7 +1,5 @@
 """Files that appear whole or not at all; directories are tested with the records that are written into them."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Checkpoint files: complete or ignored, whenever a process is killed, and checked before they are used."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

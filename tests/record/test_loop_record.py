@@ -1,7 +1,5 @@
 """The record of a training loop, in ``goco watch`` and ``goco report``."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

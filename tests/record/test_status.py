@@ -1,7 +1,5 @@
 """The status files of a running job."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -82,7 +82,7 @@ def result(name):
         warnings.simplefilter("ignore")
         try:
             return CALLS[name]()
-        except (InputError, ValueError):
+        except InputError, ValueError:
             return REFUSED
 
 

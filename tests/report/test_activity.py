@@ -1,7 +1,5 @@
 """Activity of the ranks, with times and events made by hand."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from goco_mpi.record.events import NONE, Events

@@ -1,7 +1,5 @@
 """Advice names the keys that the experiment has, and commands that a shell accepts."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

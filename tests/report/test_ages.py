@@ -1,7 +1,5 @@
 """Ages of mixed vectors, with events made by hand."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from goco_mpi.record.events import NONE, Events

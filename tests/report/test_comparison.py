@@ -1,7 +1,5 @@
 """Costs of variants to a target, and their figure, with histories made by hand."""
 
-from __future__ import annotations
-
 import csv
 import math
 import shutil

@@ -1,7 +1,5 @@
 """The report of one run with the default method, on the console and as a page."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

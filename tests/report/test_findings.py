@@ -1,7 +1,5 @@
 """Findings about a run, from facts made by hand."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``goco report --html``: the page about real, simulated and damaged runs."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

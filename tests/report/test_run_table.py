@@ -1,7 +1,5 @@
 """The table that compares runs, with run directories made by hand."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

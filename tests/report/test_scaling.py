@@ -1,7 +1,5 @@
 """Times and efficiencies of scaling studies, from run directories written by hand."""
 
-from __future__ import annotations
-
 import csv
 import json
 import math

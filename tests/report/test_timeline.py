@@ -1,7 +1,5 @@
 """``goco report --timeline``: the trace of a real run, in the format of Perfetto."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import shutil

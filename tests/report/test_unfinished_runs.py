@@ -1,7 +1,5 @@
 """Everything that uses an unfinished run warns of it."""
 
-from __future__ import annotations
-
 import csv
 import json
 import shutil

@@ -1,7 +1,5 @@
 """The measuring tools of ``benchmarks/``."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import mmap

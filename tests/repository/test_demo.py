@@ -1,7 +1,5 @@
 """The demonstration of ``make run``, on a problem small enough for a test."""
 
-from __future__ import annotations
-
 import csv
 import json
 import os

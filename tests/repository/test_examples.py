@@ -1,7 +1,5 @@
 """The examples run as they tell their readers to, under mpiexec."""
 
-from __future__ import annotations
-
 import csv
 import math
 import re

@@ -1,7 +1,5 @@
 """The plugin in conftest.py: a failure on one rank is reported, and ends all ranks."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

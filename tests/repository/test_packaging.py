@@ -1,7 +1,5 @@
 """The recipes of other package managers say what setup.cfg says."""
 
-from __future__ import annotations
-
 import ast
 import configparser
 import re

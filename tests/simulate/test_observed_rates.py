@@ -1,7 +1,5 @@
 """Preconditioned GOCO converges with observed completion rates, also if few ranks finish their gradients."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Stated completion rates are those that the ranks have, and GOCO converges with the weights that follow from them."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

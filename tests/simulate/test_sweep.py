@@ -1,7 +1,5 @@
 """Sweeps: reading the file, running the members, and the table, also after interruptions."""
 
-from __future__ import annotations
-
 import csv
 import dataclasses
 import os

@@ -1,7 +1,5 @@
 """Members of a sweep that run in separate jobs, and the table of their results."""
 
-from __future__ import annotations
-
 import csv
 from pathlib import Path
 

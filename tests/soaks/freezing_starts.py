@@ -1,7 +1,5 @@
 """Start ranks many times, and freeze one now and then until they have ended."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

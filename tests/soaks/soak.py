@@ -6,8 +6,6 @@ ends; and to say the truth about its result.
 What run R draws comes from the seed S + R alone: ``--seed S+R --runs 1`` is that run once more.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import io

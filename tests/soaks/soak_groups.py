@@ -3,8 +3,6 @@
 make soak SOAK=groups
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -8,8 +8,6 @@ model.
 With --kills (Open MPI 5), a rank is killed within such a step. The job must then end with a message.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import signal

@@ -5,8 +5,6 @@ in the middle. From outside a random rank is frozen now and then. Each rank coun
 gradients shows how many of them were used: none twice, and nearly all.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

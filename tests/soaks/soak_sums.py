@@ -10,8 +10,6 @@ nodes count as unequal, so that the pieces are dealt out.
 With --kills (Open MPI 5), each start has one training, in which a rank is killed: after a round, or between two sends.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import signal

@@ -1,7 +1,5 @@
 """Whole runs of random configurations, and how the soak test reports a run that went wrong."""
 
-from __future__ import annotations
-
 import functools
 import os
 import signal

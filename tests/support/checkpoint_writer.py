@@ -4,8 +4,6 @@ For every line of input it forks such a process and prints its id, which is fast
 values in a checkpoint are its number, so that a reader notices files that do not belong together.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Tables of experiments for tests."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

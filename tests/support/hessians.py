@@ -1,7 +1,5 @@
 """Hessians as matrices, for what theory says of them."""
 
-from __future__ import annotations
-
 import numpy as np
 
 

@@ -4,8 +4,6 @@ Each case is a generated file and an experiment as goco init writes it. The exit
 third from the prediction. Where ranks share cores they stand in for each other, so both figures of goco check count.
 """
 
-from __future__ import annotations
-
 import argparse
 import csv
 import os

@@ -1,7 +1,5 @@
 """Data sets of many kinds, and the models of scikit-learn that are compared on them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Groups of ranks that are threads of one process, for tests of collective reading."""
 
-from __future__ import annotations
-
 import pickle
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Compute the optimum of an objective with scipy, as an oracle for the package's solvers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

@@ -5,8 +5,6 @@ messages with the failed one. If the method restarts after failures, a worker mi
 of as many failures as itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """A training loop of one's own on real ranks, some of which are slow."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import Any

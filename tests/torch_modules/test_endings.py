@@ -1,7 +1,5 @@
 """A training loop ends on all ranks, also if one leaves it early."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

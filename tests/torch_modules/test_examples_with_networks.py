@@ -1,7 +1,5 @@
 """The examples with networks run on small data, and differ from their twins for one process by a few lines."""
 
-from __future__ import annotations
-
 import difflib
 import gzip
 import re

@@ -1,7 +1,5 @@
 """Copies of gradients that a GPU finishes late and in another order."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

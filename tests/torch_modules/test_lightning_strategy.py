@@ -1,7 +1,5 @@
 """A LightningModule that is trained on several ranks, one of which is slow."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The samples of ranks with different speeds, without MPI."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The threads of PyTorch on a node with several ranks."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Without PyTorch everything else works, and goco_mpi.torch says what to install."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 

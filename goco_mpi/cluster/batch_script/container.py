@@ -1,7 +1,5 @@
 """The shell code that shows the files of a job to its container. Apptainer itself binds little more than the home."""
 
-from __future__ import annotations
-
 import shlex
 
 from goco_mpi.cluster.batch_script.job import Job

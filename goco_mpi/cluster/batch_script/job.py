@@ -1,7 +1,5 @@
 """Description of a batch job and of a scheduler."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ https://github.com/kubeflow/mpi-operator, version v2beta1 of its API, from relea
 https://kubernetes.io/docs/concepts/workloads/controllers/job
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -9,8 +9,6 @@ https://docs.open-mpi.org/en/v5.0.8/launching-apps/prerequisites.html, and mpiru
 Intel MPI Library Developer Guide for Linux, "Job Schedulers Support"
 """
 
-from __future__ import annotations
-
 import textwrap
 
 from goco_mpi.cluster.batch_script.job import SRUN, Job, Scheduler

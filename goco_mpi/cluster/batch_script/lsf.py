@@ -5,8 +5,6 @@ References
 IBM Spectrum LSF 10.1, "bsub" and "Environment variables set for job execution".
 """
 
-from __future__ import annotations
-
 from goco_mpi.cluster.batch_script.job import MARGIN_S, MAX_RESTARTS, MPIEXEC, Job, Scheduler
 
 REQUEUE_CODE = 99

@@ -5,8 +5,6 @@ References
 PBS Professional 2022.1 Reference Guide, "qsub" and "Job Attributes".
 """
 
-from __future__ import annotations
-
 from goco_mpi.cluster.batch_script.job import MPIEXEC, Job, Scheduler, clock
 
 

@@ -5,8 +5,6 @@ at a time, as a job cannot submit its successor when it is killed. Under mpiexec
 older launchers swallow SIGUSR1.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 

@@ -6,8 +6,6 @@ A job that the scheduler has stopped starts again as long as it makes progress. 
 The signal before the time limit is the one with which a user stops a job. Only the remaining time tells them apart.
 """
 
-from __future__ import annotations
-
 from goco_mpi.cluster.batch_script.job import MARGIN_S, Job, Scheduler
 
 LAST_S = MARGIN_S + 70

@@ -5,8 +5,6 @@ References
 https://slurm.schedmd.com/sbatch.html, https://slurm.schedmd.com/srun.html
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 

@@ -25,8 +25,6 @@ Koloskova, Stich & Jaggi, "Decentralized stochastic optimization and gossip algo
 communication", ICML 2019, arXiv 1902.00340; Alistarh, Grubic, Li, Tomioka & Vojnovic, "QSGD", NeurIPS 2017.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from goco_mpi.core.compression.base import Codec, Copy

@@ -1,7 +1,5 @@
 """The base class of encoders, and the copy of a vector that its receivers keep."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
 

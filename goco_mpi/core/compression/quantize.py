@@ -1,7 +1,5 @@
 """The encoder that sends all coordinates in few bits, rounded at random."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The encoder that sends some coordinates unchanged: drawn at random, or those that changed most."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

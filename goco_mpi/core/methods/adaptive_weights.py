@@ -13,8 +13,6 @@ The holders of a shard need not be neighbours: the tables spread with the messag
 A limit for each weight would bias shards with two slow holders, and shorter steps would slow all workers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any

@@ -27,14 +27,12 @@ References
 Nocedal & Wright, "Numerical optimization", 2006, algorithm 7.4.
 """
 
-from __future__ import annotations
-
 import math
 from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 import numpy as np
@@ -48,7 +46,6 @@ from goco_mpi.core.step_size import ramped_momentum
 from goco_mpi.core.table import POSITIVE, Number, one_of, only_with, unit
 from goco_mpi.core.topology import Topology
 
-S = TypeVar("S", bound=State)
 Pairs = deque[tuple[Array, Array, float]]
 """Steps s and changes y, the oldest first, with 1 / s'y."""
 
@@ -73,7 +70,7 @@ class AllreduceOptions(DescentOptions, frozen=True):
     """Part of the last step that the next one repeats, as with ``goco``."""
 
 
-class Allreduce(Method[S]):
+class Allreduce[S: State](Method[S]):
     """The base class of the solvers: workers send gradients, and receive their mean."""
 
     options = AllreduceOptions

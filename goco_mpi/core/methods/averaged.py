@@ -4,8 +4,6 @@ The parameters of round t have a weight that grows with t^`POWER`. Late gradient
 noisy, and the average removes most of that. It needs no knowledge of the last round, and one more vector.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,13 +1,11 @@
 """The base classes of all methods: `Method`, and `Wrapper` for those that change another method."""
 
-from __future__ import annotations
-
 import functools
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
 import numpy as np
 from numpy.typing import NDArray
@@ -150,10 +148,7 @@ class Gradient:
     task: Task | None = None
 
 
-S = TypeVar("S", bound=State)
-
-
-class Method(ABC, Generic[S]):
+class Method[S: State](ABC):
     """A method: what a worker sends in a round, and what it does with the messages that it receives.
 
     Methods are pure functions of the states that they are given. ``method.kind`` finds the class by its name, see
@@ -360,7 +355,7 @@ class Method(ABC, Generic[S]):
         """
 
 
-class Wrapper(Method[S]):
+class Wrapper[S: State](Method[S]):
     """Passes calls on to another method."""
 
     def __init__(self, inner: Method[Any]) -> None:

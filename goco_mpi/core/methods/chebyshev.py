@@ -15,8 +15,6 @@ Scaman, Bach, Bubeck, Lee & Massoulie, "Optimal algorithms for smooth and strong
 in networks", ICML 2017, arXiv 1702.08704.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated

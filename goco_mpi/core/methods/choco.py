@@ -15,8 +15,6 @@ Koloskova, Stich & Jaggi, "Decentralized stochastic optimization and gossip algo
 communication" (CHOCO-SGD), ICML 2019, arXiv 1902.00340.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Annotated, Literal

@@ -15,8 +15,6 @@ References
 Yuan, Ying, Zhao & Sayed, "Exact diffusion for distributed optimization and learning", arXiv 1702.05122.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated

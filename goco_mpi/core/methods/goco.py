@@ -32,8 +32,6 @@ References
 Li & Skoglund, "Gradient coding in decentralized learning for evading stragglers", arXiv 2402.04193.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any

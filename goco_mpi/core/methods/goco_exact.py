@@ -24,8 +24,6 @@ learning rates, and averaging the models on any graph takes twice the rounds. Co
 with a whole Hessian takes many times as long as the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Annotated

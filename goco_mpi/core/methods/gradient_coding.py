@@ -12,8 +12,6 @@ Tandon, Lei, Dimakis & Karampatziakis, "Gradient coding: avoiding stragglers in 
 arXiv 1612.03301.
 """
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import NDArray
 

@@ -1,7 +1,5 @@
 """The default method: each round is one sum of a solver of `goco_mpi.linear.solvers`, which waits for no slow rank."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial

@@ -11,8 +11,6 @@ Worker 0 holds shards too, as a separate master would be idle. Its sends are syn
 gossip. Otherwise MPICH fills its buffers with messages to a frozen rank.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Each method has a class for its options in its own file, which extends one of these.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 from typing import Annotated, Any, cast

@@ -4,8 +4,6 @@ That is the same method in the variables P^(1/2) x. All ranks share one P
 (`goco_mpi.linear.solvers.fixed_preconditioner`), which `precondition` computes before the first round.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any

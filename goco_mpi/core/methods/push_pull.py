@@ -29,8 +29,6 @@ methods for distributed optimization in networks", IEEE TAC 2021; running sums: 
 Dominguez-Garcia, "Robust distributed average consensus via exchange of running sums", IEEE TAC 2016.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Annotated

@@ -20,8 +20,6 @@ Hadjicostis, Vaidya & Dominguez-Garcia, "Robust distributed average consensus vi
 sums", IEEE TAC 2016; Nedic & Olshevsky, "Distributed optimization over time-varying directed graphs", IEEE TAC 2015.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -14,8 +14,6 @@ Lin, Karimireddy, Stich & Jaggi, "Quasi-global momentum: accelerating decentrali
 heterogeneous data", ICML 2021, arXiv 2102.04761.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated

@@ -10,8 +10,6 @@ Bitar, Wootters & El Rouayheb, "Stochastic gradient coding for straggler mitigat
 learning", arXiv 1905.05383.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -10,8 +10,6 @@ The sum of a few sorted shares can have its minimum far away, and a row that fol
 back by only 1 per step. A sample serves for the Hessian only near the point, as its error grows with the distance.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

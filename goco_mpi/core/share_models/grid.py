@@ -3,8 +3,6 @@
 A rank's partners in another group are all holders of one share, so it loses a group only if the job has lost a share.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Iterator

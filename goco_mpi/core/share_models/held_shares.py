@@ -1,7 +1,5 @@
 """The copies of shares that one rank holds, and the turns in which it computes their models."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 

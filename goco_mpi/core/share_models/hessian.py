@@ -4,8 +4,6 @@ Far from the optimum, H comes from a sample of a large share. Then it is compute
 the rows that have moved are read, so that late rounds cost about one gradient.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Minimise the sum of the models and the penalty, and judge whether that is the optimum of the loss."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

@@ -7,8 +7,6 @@ A model keeps its gradient at an anchor near x, and not at 0. Errors of H then c
 Each share subtracts its own *shift* from columns with large offsets, so that no sum is needed before the rounds.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Decide from a sum of models whether the run ends, and which shares need a new model."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,21 +1,16 @@
 """Compute on the parts of a share in all threads, with pauses in which the rank looks for messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
-from typing import TypeVar
 
 import numpy as np
 
 from goco_mpi.compute import threads
 
-T = TypeVar("T")
-U = TypeVar("U")
-Steps = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 """A computation that yields whenever its rank may look for messages."""
 
 
-def in_waves(function: Callable[[T], U], items: Sequence[T], take: Callable[[T, U], object]) -> Steps[None]:
+def in_waves[T, U](function: Callable[[T], U], items: Sequence[T], take: Callable[[T, U], object]) -> Steps[None]:
     """Compute a function of one item in each thread at a time, and take the results in their order."""
 
     def quietly(item: T) -> U:

@@ -1,7 +1,5 @@
 """CSV text as Spark writes it: within quotes, a backslash stands before each quote and each backslash."""
 
-from __future__ import annotations
-
 import codecs
 import re
 

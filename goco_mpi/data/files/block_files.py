@@ -1,7 +1,5 @@
 """The division of files into blocks, and of the blocks among ranks."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """The files that ``data.source`` names: one file, those below a directory, or those that match a pattern."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable

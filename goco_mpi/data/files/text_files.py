@@ -1,7 +1,5 @@
 """Text files in blocks of whole lines: plain files by position, compressed ones as streams."""
 
-from __future__ import annotations
-
 import codecs
 import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
@@ -75,7 +73,7 @@ def line_end(text: bytes, start: int, least: int, separators: bytes) -> int | No
 class _OwnStream(threading.local):
     """The stream that this thread reads, and its newest block with position and text. It ends with the thread."""
 
-    blocks: Generator[tuple[Block, int, bytes], None, None] | None = None
+    blocks: Generator[tuple[Block, int, bytes]] | None = None
     newest: tuple[Block, int, bytes] | None = None
 
     def __reduce__(self) -> tuple[type[_OwnStream], tuple[()]]:
@@ -229,7 +227,7 @@ class TextFiles(BlockFiles):
             own.newest = next(own.blocks, None)
         return own.newest
 
-    def _blocks(self, file: int) -> Generator[tuple[Block, int, bytes], None, None]:
+    def _blocks(self, file: int) -> Generator[tuple[Block, int, bytes]]:
         parts, skip, number, begun = list[bytes](), self.first_row(file), 0, 0
         for position, chunk in self._chunks(file, max(8, self.block_bytes // CHUNKS_PER_BLOCK)):
             parts.append(chunk[skip:])

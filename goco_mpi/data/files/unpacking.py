@@ -1,7 +1,5 @@
 """The text of a file that is compressed, or is in UTF-16 or UTF-32. Its first bytes show which."""
 
-from __future__ import annotations
-
 import codecs
 import importlib
 import re

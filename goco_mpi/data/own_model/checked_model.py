@@ -1,7 +1,5 @@
 """Call a model of the user, and check what it returns."""
 
-from __future__ import annotations
-
 import math
 import reprlib
 from collections.abc import Callable, Mapping
@@ -169,7 +167,7 @@ class CheckedModel:
             returned = self._model.loss(x, rows, weights)
         try:
             return float(returned)
-        except (TypeError, ValueError, RuntimeError):
+        except TypeError, ValueError, RuntimeError:
             text = f"{LOSS} of the model must return one number: the weighted sum. Got {reprlib.repr(returned)}."
             raise self._file.fault(text, self._model.loss) from None
 
@@ -182,7 +180,7 @@ class CheckedModel:
                 return None
         try:
             total, count = map(float, returned)
-        except (TypeError, ValueError, RuntimeError):
+        except TypeError, ValueError, RuntimeError:
             text = f"{SCORE} of the model must return the sum of the scores and the number of rows."
             raise self._file.fault(f"{text} Got {reprlib.repr(returned)}.", score) from None
         return total, count

@@ -1,7 +1,5 @@
 """Seed the global generators, from which the code of users draws first parameters, dropout and augmentations."""
 
-from __future__ import annotations
-
 import random
 import sys
 

@@ -3,8 +3,6 @@
 Only the worker processes of that model run such a file elsewhere, in ``for_workers/goco_model.py``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.machinery
 import linecache

@@ -1,7 +1,5 @@
 """The messages and the memory that the parameters of a user's model need, apart from its data and activations."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from goco_mpi.config.layout import Layout

@@ -1,7 +1,5 @@
 """Build the model that an experiment names, and divide its rows into shards."""
 
-from __future__ import annotations
-
 import zlib
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 Processors round differently, also when they draw first parameters or scale data. Checksums would then differ.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """One reader for each data format, and `open_source`, which chooses one; no partitioning, scaling or distribution."""
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Callable
 from pathlib import Path

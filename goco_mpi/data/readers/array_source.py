@@ -1,7 +1,5 @@
 """Samples in arrays, in memory or in a file."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

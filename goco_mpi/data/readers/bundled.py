@@ -1,7 +1,5 @@
 """The small data sets that come with scikit-learn."""
 
-from __future__ import annotations
-
 import functools
 from importlib.util import find_spec
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Checks of samples from any format."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

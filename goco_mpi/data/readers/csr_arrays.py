@@ -1,7 +1,5 @@
 """CSR matrices that are stored as three arrays."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The format of ``data.source``, and its files."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Sequence

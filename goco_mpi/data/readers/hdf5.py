@@ -1,7 +1,5 @@
 """Reader of HDF5 files."""
 
-from __future__ import annotations
-
 import math
 import os
 import posixpath

@@ -1,7 +1,5 @@
 """Reader of numpy files: .npy in ranges of rows, .npz completely."""
 
-from __future__ import annotations
-
 import math
 import os
 import zipfile

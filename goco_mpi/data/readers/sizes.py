@@ -1,7 +1,5 @@
 """An estimate of the rows of text and Parquet files, without parsing them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Reader of shard stores, of which each rank reads and verifies its own shards."""
 
-from __future__ import annotations
-
 import zlib
 from contextlib import ExitStack
 from dataclasses import dataclass

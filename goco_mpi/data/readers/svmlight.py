@@ -1,7 +1,5 @@
 """Reader of svmlight files, in blocks of lines."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Synthetic samples of a linear regression, generated at once."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from goco_mpi.compute.random_streams import Purpose, stream

@@ -1,7 +1,5 @@
 """Synthetic samples of any size, of which each process generates only the blocks that it needs."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

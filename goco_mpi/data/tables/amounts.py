@@ -1,7 +1,5 @@
 """Numbers whose cells share a sign, such as ``13.56%`` or ``$1,200.00``. The sign is dropped: 13.56% is 13.56."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Conversions between Arrow and numpy. Those of pyarrow import pandas if it is installed, which slows every rank."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Sequence
 from typing import Any

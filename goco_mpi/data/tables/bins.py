@@ -3,8 +3,6 @@
 The edges come from counts of values, which merge exactly. A sample or a usual sketch depends on the order of the rows.
 """
 
-from __future__ import annotations
-
 import decimal
 from collections.abc import Sequence
 from functools import cached_property

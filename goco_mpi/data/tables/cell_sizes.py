@@ -1,7 +1,5 @@
 """Refuse cells that are far longer than any value, before they are examined."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The cells of a column as words or numbers, whether the file has text or typed values."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import unicodedata
@@ -239,7 +237,7 @@ def kind_of(values: Any) -> str | None:
     if kind in (None, "category") and (is_bytes(values.type) or is_long_text(values)):
         try:
             words_of(values)
-        except (pa.ArrowInvalid, pa.ArrowCapacityError):
+        except pa.ArrowInvalid, pa.ArrowCapacityError:
             return "other"
     return kind
 

@@ -1,7 +1,5 @@
 """CSV files, which are parsed in blocks of lines."""
 
-from __future__ import annotations
-
 import codecs
 import contextlib
 import dataclasses
@@ -71,7 +69,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
             self.checks_backslashes = config.switches.finds_backslashes or lacks_rules
         try:
             decoded(b"a", config.encoding)
-        except (LookupError, ValueError):
+        except LookupError, ValueError:
             raise InputError(f"data.encoding must be a name such as 'cp1251'. Got {config.encoding!r}.") from None
         first = self._as_trained(trained) if trained else self._find(0, config, [config.target or "target"])
         self._layouts, self.has_header, self.has_titles = {0: first}, first.has_header, bool(first.titles)

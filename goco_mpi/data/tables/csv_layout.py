@@ -1,7 +1,5 @@
 """The layout of a CSV file, from its first lines: the separator, the lines above the table, and the header."""
 
-from __future__ import annotations
-
 import codecs
 import contextlib
 import functools

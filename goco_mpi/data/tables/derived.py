@@ -3,8 +3,6 @@
 Each takes one more pass over the parsed blocks. The edges of the bins come first, as a pair may have bins as its parts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Facts about the cells of a column. They are summed over blocks and ranks, and do not depend on the order of rows."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Data frames of pandas, polars and pyarrow, and arrays of their columns, encoded as the tables in files are."""
 
-from __future__ import annotations
-
 import functools
 import warnings
 from collections import Counter
@@ -153,7 +151,7 @@ def features_of_array(rows: Any, encoding: Encoding) -> Any:
 def _of_values(values: NDArray[Any]) -> Any:
     try:
         return pa.array(values, from_pandas=True)
-    except (pa.ArrowException, TypeError, OverflowError):  # mixed types
+    except pa.ArrowException, TypeError, OverflowError:  # mixed types
         return texts(map(str, values))
 
 
@@ -239,7 +237,7 @@ def _array(column: Any) -> Any:
         array = pa.array(column, from_pandas=True)
         if not isinstance(getattr(array.type, "value_type", array.type), pa.BaseExtensionType):
             return array
-    except (pa.ArrowException, TypeError, OverflowError):
+    except pa.ArrowException, TypeError, OverflowError:
         pass
     text = pa.array(column.astype("string"), from_pandas=True)  # mixed types, intervals or periods
     return text.dictionary_encode() if column.dtype == "category" else text

@@ -1,7 +1,5 @@
 """The rules by which evidence decides the kind of a column, the form of its dates, and the decimal mark."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Mapping
 from decimal import Decimal

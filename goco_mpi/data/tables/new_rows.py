@@ -1,7 +1,5 @@
 """The reading of new rows by the encoding of a model, for files and frames alike."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 The *key* of a combination follows from the positions of its two categories, so that no words are joined for a row.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from operator import methodcaller
@@ -73,7 +71,7 @@ class Pair(msgspec.Struct, frozen=True):
     def hashing(self) -> list[Callable[[Any], Any]]:
         """Return the steps from keys to hashed positions. Their pickle does not refer to this package."""
         numbers = {"__mul__": GOLDEN_RATIO, "__rshift__": np.uint64(32), "__mod__": np.uint64(self.n_hashes)}
-        return [methodcaller("astype", np.uint64), *map(methodcaller, numbers, numbers.values())]
+        return [methodcaller("astype", np.uint64), *map(methodcaller, numbers, numbers.values(), strict=False)]
 
     def hashed(self, keys: NDArray[np.int64]) -> NDArray[Any]:
         """Return the result of `hashing`."""

@@ -1,7 +1,5 @@
 """The periods and intervals of pandas in Arrow columns, as the text that pandas prints. pandas is not needed."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 
@@ -52,7 +50,7 @@ def _periods(numbers: NDArray[np.int64], unit: str, end: str) -> list[str]:
         return [f"{1970 + number // 4}Q{number % 4 + 1}" for number in numbers.tolist()]
     if unit == "W":
         firsts = 7 * numbers - 10 + _WEEKDAYS.index(end)
-        return list(map("{}/{}".format, _periods(firsts, "D", ""), _periods(firsts + 6, "D", "")))
+        return list(map("{}/{}".format, _periods(firsts, "D", ""), _periods(firsts + 6, "D", ""), strict=False))
     if unit == "B":
         times = np.busday_offset(np.datetime64(0, "D"), numbers)
     else:

@@ -1,7 +1,5 @@
 """Parquet files. A block is a row group, or a part of a large one."""
 
-from __future__ import annotations
-
 import base64
 import functools
 import itertools

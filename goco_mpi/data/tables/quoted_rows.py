@@ -4,8 +4,6 @@ The lines of such a cell have the separators of whole rows, and between these th
 commas only has the separators.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Read a large row group of Parquet in parts. A part can only be reached by decoding those before it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Generator, Sequence
 from typing import Any
@@ -11,7 +9,7 @@ from goco_mpi.compute import threads
 MAX_LANES = 16
 """Threads that decode one row group at a time, each with other columns and its own open file."""
 
-Parts = Generator[Any, None, None]
+Parts = Generator[Any]
 """Yields the parts of a row group as Arrow tables."""
 
 

@@ -1,7 +1,5 @@
 """The means and the vocabularies of all rows, with the same bits for any number of ranks."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Sequence
 from typing import Any

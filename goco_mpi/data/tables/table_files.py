@@ -1,7 +1,5 @@
 """The interface of files with named columns."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Any

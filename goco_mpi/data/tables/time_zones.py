@@ -1,7 +1,5 @@
 """Times that name their zone, as in ``2023-08-19 10:29 CET`` or ``2023-08-19 10:29 Europe/Berlin``."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import zoneinfo

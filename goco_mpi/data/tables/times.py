@@ -3,8 +3,6 @@
 Python's ``datetime`` defines what a word means. The usual forms are read as whole arrays, to the same bits.
 """
 
-from __future__ import annotations
-
 import calendar
 import contextlib
 import datetime

@@ -1,7 +1,5 @@
 """CSV text with very many columns, as one array of cells: pyarrow's reader takes 15 kB and 0.1 ms for each column."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 Features are dense or CSR, and float64 or float32. `goco_mpi.linear.objectives.base` has the code that all models share.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

@@ -16,8 +16,6 @@ whole `Penalty`, and derivatives only its L2 part.
 A loss is a class derived from `Objective`. `goco_mpi.linear.objectives.passes` takes it over the rows.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any

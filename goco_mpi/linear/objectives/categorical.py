@@ -1,7 +1,5 @@
 """Rows of numbers and categories, stored without their ones. They take about a third of the memory of CSR rows."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import Any, NamedTuple
 

@@ -3,8 +3,6 @@
 A first pass finds the denominator of each row's probabilities. The classes are then independent of each other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Estimate the smallest and largest eigenvalues of Hessians."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Dense and sparse features: their size, views of their rows, and buffers for blocks of them."""
 
-from __future__ import annotations
-
 import copy
 import math
 import operator
@@ -47,7 +45,7 @@ def with_readable_parts(features: Features) -> Features:
         return features
     given = features.data, features.indices, features.indptr
     parts = [readable(part) for part in given]
-    if all(map(operator.is_, parts, given)):
+    if all(map(operator.is_, parts, given, strict=False)):
         return features
     other = copy.copy(features)
     other.data, other.indices, other.indptr = parts

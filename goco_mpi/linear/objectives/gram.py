@@ -1,7 +1,5 @@
 """The weighted products of some columns with each other, from which Hessians are made."""
 
-from __future__ import annotations
-
 import functools
 import math
 from typing import Any

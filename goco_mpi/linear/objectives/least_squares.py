@@ -1,7 +1,5 @@
 """Least squares regression."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from goco_mpi.compute.vectors import Array

@@ -4,8 +4,6 @@ They compute the same as the numpy code in `goco_mpi.linear.objectives.base`, wh
 (goco_mpi/compute/_kernels.c).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import numpy as np

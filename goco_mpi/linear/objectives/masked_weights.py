@@ -1,7 +1,5 @@
 """The weights of the rows on which a fold or a test trains or scores, in one byte per row instead of eight."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -6,8 +6,6 @@ in the cache, so that each row is read from memory once. Wide sparse rows are re
 For gradients, float32 is only a storage format, as products in it would limit them to seven digits.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """The penalty on the coefficients of a model."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The categories of a table's rows, as their positions among the categories of each column."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Softmax (multinomial logistic) regression."""
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import NDArray
 

@@ -15,8 +15,6 @@ Buluç, Fineman, Frigo, Gilbert & Leiserson, "Parallel sparse matrix-vector and 
 using compressed sparse blocks", SPAA 2009.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial

@@ -6,8 +6,6 @@ computed from u = log(prediction / target), as the terms of the usual formula ca
     target^(2 - power) (E(2 - power) - E(1 - power)),      E(a) = (exp(a u) - 1) / a,  E(0) = u
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from goco_mpi.compute.vectors import Array

@@ -4,8 +4,6 @@ The loss depends only on the weight, the means and the covariance of features an
 means for each eigenvector have the same ones. Directions of tiny variance are lost, which a score does not notice.
 """
 
-from __future__ import annotations
-
 import functools
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ A fold of whole rows would train on one outcome of a cell, and score another. Ot
 must not be divided among folds: a fit would then be scored on its own rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import Literal

@@ -1,7 +1,5 @@
 """Fit the folds of a plan to the data: to its groups or times, its counts, and its classes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from functools import cache, partial
 

@@ -3,8 +3,6 @@
 All folds read the same rows: a held-out row has the weight 0.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from dataclasses import replace

@@ -3,8 +3,6 @@
 The number modulo k could put one weekday into one fold, and a hash modulo k would leave folds empty with few groups.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """Divide rows into ranges of their time, or of a hash of their group. Test rows and folds are such ranges."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 

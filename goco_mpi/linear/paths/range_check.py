@@ -4,8 +4,6 @@ A flat end proves nothing: a column in small units, or the difference of two sim
 weaker penalty. One *probe* beyond that end shows it.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

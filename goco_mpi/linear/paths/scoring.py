@@ -1,7 +1,5 @@
 """The criteria of a path. The accuracy and R2 are those of a test; the loss alone takes one sum less."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -6,8 +6,6 @@ path may begin again with another range.
 `choose_penalty` is the algorithm. The functions below it follow in the order of their use.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import cast
 

@@ -1,7 +1,5 @@
 """The strengths of a path that follow from the data."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from goco_mpi.compute.vectors import Array

@@ -1,7 +1,5 @@
 """Judge whether a solver still makes progress, and whether its result is the one that the user expects."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -8,8 +8,6 @@ few ranks, whose own curvature there would be up to ranks / copies times that of
 P depends on the data and the placement alone. A resumed run and a replay therefore compute it again.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Make a `Preconditioner`: add up the part of the Hessian that a plan asks for, and factorise its head."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, replace

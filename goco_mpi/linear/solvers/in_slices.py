@@ -6,8 +6,6 @@ Members of a team differ in the last bits if ranks round differently. They canno
 waiting for each other. Such ranks therefore confirm their result with whole vectors, at a point on which they agree.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 

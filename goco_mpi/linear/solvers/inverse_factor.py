@@ -1,7 +1,5 @@
 """The inverse W of a matrix's Cholesky factor, and the inverse W' W of the matrix, in all threads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

@@ -3,8 +3,6 @@
 Each team of ranks adds up one slice of the gradient, and passes on its candidates. No rank then handles all columns.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, replace
 

@@ -4,8 +4,6 @@ On a *face* some coefficients are 0 and the others keep their signs, so that the
 the minimum of a face. A coefficient that reaches 0 on the way stays there, and the others make up for it.
 """
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import NDArray
 

@@ -1,7 +1,5 @@
 """Proximal Newton steps, from the whole Hessian of some parameters."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -6,8 +6,6 @@ coefficients still move most: rare columns that nearly replace each other would 
 If a coefficient of the head reaches 0, the others make up for it. Any other coefficient just stops there.
 """
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import dataclass, replace
 from typing import Any

@@ -9,8 +9,6 @@ The solver ends when no coefficient outside the working set would leave 0, and t
 `L1State.iterate` is the algorithm. The functions below it follow in the order of their use.
 """
 
-from __future__ import annotations
-
 import copy
 import math
 from dataclasses import dataclass, field, replace

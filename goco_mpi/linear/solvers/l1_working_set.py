@@ -1,7 +1,5 @@
 """The columns that have a coefficient or may get one soon, and the rows with only those."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The best point so far, and the step from it. A step is accepted only after its loss is known."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace

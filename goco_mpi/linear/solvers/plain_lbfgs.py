@@ -1,7 +1,5 @@
 """L-BFGS for objectives of which only the loss and the gradient are known."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field, replace
 

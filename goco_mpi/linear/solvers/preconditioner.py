@@ -6,8 +6,6 @@ W is the inverse of a factor of the head's Hessian. E centres the other columns 
 diagonal of their Hessian after that. With several classes each class has its own W, or all have one together.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 Only their best parameters are read. A new solver starts there, and goes on to the same optimum.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Minimise a problem. `fit`, ``goco run`` and simulations all start here."""
 
-from __future__ import annotations
-
 import math
 from typing import cast
 

@@ -1,7 +1,5 @@
 """A solver in progress, as ``goco run`` and simulations see it between two sums."""
 
-from __future__ import annotations
-
 import math
 import weakref
 from collections.abc import Callable

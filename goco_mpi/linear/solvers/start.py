@@ -1,7 +1,5 @@
 """The state before the first sum, which chooses the solver."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 

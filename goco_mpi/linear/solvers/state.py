@@ -1,7 +1,5 @@
 """The state that every solver declares, and its result."""
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable

@@ -6,8 +6,6 @@ With it, they end near 20, where their rows have about 1e-8 of a usual rate. Onl
 column can have any size, so that no penalty would be weak enough for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -7,8 +7,6 @@ factor is as exact as that of a QR decomposition, and the remaining directions a
 Steps are kept orthogonal to that null space. This gives the solution of smallest norm, and with a penalty the only one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
 

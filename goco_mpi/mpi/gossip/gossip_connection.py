@@ -1,7 +1,5 @@
 """Connect a rank to its neighbours for gossip, or to the master."""
 
-from __future__ import annotations
-
 import time
 from statistics import median_low
 

@@ -1,7 +1,5 @@
 """Transfer the messages of the gossip over MPI, with persistent requests on a graph communicator."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from functools import partial

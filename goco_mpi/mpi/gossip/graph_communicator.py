@@ -1,7 +1,5 @@
 """Create the communicator of gossip. That needs every rank, so a run does it before any rank can be late."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """End a run of exact GOCO in which no holder of a share is working."""
 
-from __future__ import annotations
-
 from goco_mpi.core.survivors import LOST_SHARD
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.pieces.piece_holders import PieceHolders

@@ -1,7 +1,5 @@
 """Record a training loop, and write its status for `goco watch`."""
 
-from __future__ import annotations
-
 import math
 import os
 import sys

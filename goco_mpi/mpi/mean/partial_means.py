@@ -1,12 +1,10 @@
 """Average gradients over the ranks that are ready, on MPI."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Generator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -36,8 +34,6 @@ ALONE_NOTICE = (
 
 TRANSFER_PERIOD_S = 1e-3
 """Time between two transfers during a gradient unless a bucket is new. Many small layers would otherwise take long."""
-
-T = TypeVar("T")
 
 
 class PartialMeans:
@@ -206,7 +202,7 @@ class PartialMeans:
 
         return self.together(mean)
 
-    def together(self, action: Callable[[], T]) -> T:
+    def together[T](self, action: Callable[[], T]) -> T:
         """Run a collective action, and again if ranks freeze or fail in it."""
         return self._session.together(action)
 

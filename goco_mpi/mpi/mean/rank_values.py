@@ -1,7 +1,5 @@
 """Gather Python values from the ranks whose program still runs, before and after a training."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,19 +1,15 @@
 """Collective calls before the rounds that wait for every working rank, and go on without silent and stuck ones."""
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 from goco_mpi.mpi.membership.timely_ranks import SomeRanks, TimelyRanks, Work
 from goco_mpi.pieces.ranks import Failure, Ranks, tried
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
-
-T = TypeVar("T")
 
 
 class AnsweringRanks(SomeRanks):
@@ -39,25 +35,25 @@ class AnsweringRanks(SomeRanks):
         super().__init__(session, late)
         self._can_spare, self._work = can_spare, work
 
-    def repeated(self, action: Callable[[Ranks], T]) -> T:
+    def repeated[T](self, action: Callable[[Ranks], T]) -> T:
         """See `Ranks`."""
         return self._attempt(action)
 
-    def gather(self, part: T) -> list[T]:
+    def gather[T](self, part: T) -> list[T]:
         """See `Ranks`."""
         return self._attempt(lambda ranks: ranks.gather(part), ends_in_gather=True)
 
-    def gather_on_root(self, part: T) -> list[T]:
+    def gather_on_root[T](self, part: T) -> list[T]:
         """See `Ranks`."""
         parts = self.gather(part)
         return parts if self.root else []
 
-    def broadcast(self, value: T, root: int = 0) -> T:
+    def broadcast[T](self, value: T, root: int = 0) -> T:
         """See `Ranks`."""
         sender = self.on_time[root]
         return self._attempt(lambda ranks: ranks.broadcast(value, ranks.on_time.index(sender)), needed=[sender])
 
-    def from_root(self, action: Callable[[], T], any_error: bool = False) -> T:
+    def from_root[T](self, action: Callable[[], T], any_error: bool = False) -> T:
         """See `Ranks`. If the action fails, it waits for a silent rank 0, which may have the file."""
         error: Exception | None = None
 
@@ -79,11 +75,13 @@ class AnsweringRanks(SomeRanks):
         self.raise_first([failure], error if self.root else None, any_error)
         return cast("T", result)
 
-    def to_late(self, part: Callable[[int], T], senders: Iterable[int]) -> list[T]:
+    def to_late[T](self, part: Callable[[int], T], senders: Iterable[int]) -> list[T]:
         """See `Ranks`."""
         return TimelyRanks(self._session, late=self.late).to_late(part, senders)
 
-    def _attempt(self, action: Callable[[Ranks], T], needed: Collection[int] = (), ends_in_gather: bool = False) -> T:
+    def _attempt[T](
+        self, action: Callable[[Ranks], T], needed: Collection[int] = (), ends_in_gather: bool = False
+    ) -> T:
         def can_spare(ranks: Collection[int]) -> bool:
             return set(needed).isdisjoint(ranks) and self._can_spare(ranks)
 

@@ -9,8 +9,6 @@
 The last step of every rank is `goco_mpi.mpi.membership.last_meeting`. This module imports MPI only when it needs it.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

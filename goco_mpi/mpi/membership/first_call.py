@@ -1,7 +1,5 @@
 """Wait at the beginning of a call for ranks that send no heartbeats yet."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable

@@ -9,8 +9,6 @@ Some cases remain open:
 - With ULFM, a job hangs after an exception if three or more ranks are unresponsive, or make no call on all ranks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import io

@@ -1,7 +1,5 @@
 """Send labelled Python objects between ranks, without waiting for any of them."""
 
-from __future__ import annotations
-
 import pickle
 from collections import deque
 from collections.abc import Iterable

@@ -1,12 +1,10 @@
 """The ranks of a session that remain: they meet, and go on without those that are silent or have failed."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from goco_mpi.errors import GocoError, RunError, disk_reason, hosts_text
 from goco_mpi.mpi import process_failures
@@ -25,8 +23,6 @@ GROUP_TAG = 32004
 """Open MPI creates a communicator of some ranks with ordinary messages."""
 PROBING_S = 3.0
 """Time in which the other ranks report whether their disks work."""
-
-T = TypeVar("T")
 
 
 class _RanksMissing(BaseException):
@@ -139,7 +135,7 @@ class Members:
         self._shrink(self._rules.agreed)
         return True
 
-    def together(self, action: Callable[[], T]) -> T:
+    def together[T](self, action: Callable[[], T]) -> T:
         """Run a collective action, and run it again without the ranks that freeze or fail in it. Collective.
 
         Raises

@@ -1,7 +1,5 @@
 """Abort a job so that its last message reaches the user, and no rank stays behind."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

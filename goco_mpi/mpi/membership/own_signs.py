@@ -4,8 +4,6 @@ A call of the file system has no time limit, and a large write may rightly take 
 when a waiting rank asks for it. It hangs if the mount does.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -5,8 +5,6 @@ A receive of the program with any source and any tag could take it instead. So r
 would end the job, and the thread leaves MPI alone until then. This module does not start MPI.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """A communicator whose calls do not block inside MPI, so that a rank can notice that another one is frozen."""
 
-from __future__ import annotations
-
 import functools
 import pickle
 import struct

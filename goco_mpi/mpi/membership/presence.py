@@ -1,7 +1,5 @@
 """Carry the reports of `goco_mpi.protocol.membership.roster` over MPI. A thread answers for a rank that is busy."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

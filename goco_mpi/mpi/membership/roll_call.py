@@ -1,7 +1,5 @@
 """Find out whether a rank has ended while the others still need it, for `goco_mpi.mpi.membership.exit_hooks`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -3,15 +3,13 @@
 Each collective call of an attempt is a *step*, in which the ranks exchange letters. So it can be given up.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import math
 import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from goco_mpi.errors import DiskError, GocoError, hosts_text
 from goco_mpi.mpi.membership.mailbox import Label, Mailbox
@@ -28,7 +26,6 @@ from goco_mpi.protocol.membership.verdicts import SUSPECT_S
 if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
 
-T = TypeVar("T")
 
 PAUSE_PER_WAIT = 0.2
 """Part of a wait by which sleeping may prolong it."""
@@ -106,7 +103,7 @@ class TimelyRanks(SomeRanks):
         self._series = self._mail.first_label[0] + 1
         self._begin()
 
-    def attempt(self, action: Callable[[Ranks], T], ends_in_gather: bool = False) -> T | None:
+    def attempt[T](self, action: Callable[[Ranks], T], ends_in_gather: bool = False) -> T | None:
         """Return the result of a collective action. Say if it ``ends_in_gather`` and cannot fail, to save a step."""
         result = None
         with self._session.in_call(), own.in_package():
@@ -129,7 +126,7 @@ class TimelyRanks(SomeRanks):
         self._mail.first_label = self._series, self._rules.current
         self._set_late(self._rules.late)
 
-    def _go_through(self, action: Callable[[Ranks], T], ends_in_gather: bool) -> T | None:
+    def _go_through[T](self, action: Callable[[Ranks], T], ends_in_gather: bool) -> T | None:
         """Run the action, and end this attempt."""
         self._name_late()
         result, _, failure = tried(lambda: action(self))
@@ -180,25 +177,25 @@ class TimelyRanks(SomeRanks):
 
     # --- collective calls ---
 
-    def gather(self, part: T) -> list[T]:
+    def gather[T](self, part: T) -> list[T]:
         """See `Ranks`."""
         return self._step([(self._on_time, part)], self._on_time)
 
-    def gather_on_root(self, part: T) -> list[T]:
+    def gather_on_root[T](self, part: T) -> list[T]:
         """See `Ranks`."""
         return list(self.exchange({0: part}).values())
 
-    def broadcast(self, value: T, root: int = 0) -> T:
+    def broadcast[T](self, value: T, root: int = 0) -> T:
         """See `Ranks`."""
         sent = [(self._on_time, value)] if self.rank == root else []
         return self._step(sent, [self._on_time[root]], is_alone=True)[0]
 
-    def exchange(self, parts: Mapping[int, T]) -> dict[int, T]:
+    def exchange[T](self, parts: Mapping[int, T]) -> dict[int, T]:
         """See `Ranks`."""
         sent = [([rank], [parts[place]] if place in parts else []) for place, rank in enumerate(self._on_time)]
         return {place: part for place, own in enumerate(self._step(sent, self._on_time)) for part in own}
 
-    def scatter(self, part: Callable[[int], T]) -> T:
+    def scatter[T](self, part: Callable[[int], T]) -> T:
         """See `Ranks`."""
         label = self._next_label()
         if not self.root:
@@ -208,7 +205,7 @@ class TimelyRanks(SomeRanks):
             self._collect(label, {}, [])
         return part(0)
 
-    def to_late(self, part: Callable[[int], T], senders: Iterable[int]) -> list[T]:
+    def to_late[T](self, part: Callable[[int], T], senders: Iterable[int]) -> list[T]:
         """See `Ranks`."""
         label = self._next_label()
         if self.is_late:
@@ -218,7 +215,7 @@ class TimelyRanks(SomeRanks):
         self._transfer()
         return []
 
-    def share_tasks(self, holders: Sequence[Sequence[int]], do: Callable[[int], T]) -> dict[int, T]:
+    def share_tasks[T](self, holders: Sequence[Sequence[int]], do: Callable[[int], T]) -> dict[int, T]:
         """See `Ranks`. Fast ranks do the tasks of slow ones."""
         label = self._next_label()
 
@@ -238,7 +235,9 @@ class TimelyRanks(SomeRanks):
         self._n_steps += 1
         return self._series, self._rules.current, self._n_steps
 
-    def _step(self, sent: Iterable[tuple[Sequence[int], T]], senders: Sequence[int], is_alone: bool = False) -> list[T]:
+    def _step[T](
+        self, sent: Iterable[tuple[Sequence[int], T]], senders: Sequence[int], is_alone: bool = False
+    ) -> list[T]:
         """Send each object to its ranks; return the objects of the senders."""
         label, own, found = self._next_label(), self._session.rank, {}
         for ranks, value in sent:
@@ -247,7 +246,9 @@ class TimelyRanks(SomeRanks):
                 found[own] = value
         return self._collect(label, found, senders, is_alone)
 
-    def _collect(self, label: Label, found: dict[int, T], senders: Sequence[int], is_alone: bool = False) -> list[Any]:
+    def _collect[T](
+        self, label: Label, found: dict[int, T], senders: Sequence[int], is_alone: bool = False
+    ) -> list[Any]:
         """Return the objects of the senders, when the ranks that are on time have got those of this one."""
 
         def awaited() -> set[int]:

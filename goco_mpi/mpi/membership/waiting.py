@@ -1,7 +1,5 @@
 """Wait for other ranks, and carry out the verdicts of `goco_mpi.protocol.membership.verdicts`."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -1,7 +1,5 @@
 """End this rank, and with it the job, if a call that blocks does not return. This module does not start MPI."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

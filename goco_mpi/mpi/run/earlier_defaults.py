@@ -1,7 +1,5 @@
 """Name the key for a better model, if a default before edition 3 or the scaling harms a run. Only one rank looks."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from goco_mpi.config.schema import RunConfig

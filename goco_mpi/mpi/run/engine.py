@@ -1,7 +1,5 @@
 """The base class of the engines of a run, with the steps of the set-up that they share."""
 
-from __future__ import annotations
-
 import dataclasses
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping

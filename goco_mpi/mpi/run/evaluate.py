@@ -1,9 +1,7 @@
 """Evaluate the recorded parameters of a run on all ranks, after the rounds, so that it takes no training time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -19,8 +17,6 @@ from goco_mpi.mpi.start import MPI
 from goco_mpi.pieces.sums import Computation, Sums, computed_alone
 from goco_mpi.pieces.terms import Term, dense
 from goco_mpi.record.recorders import Snapshots
-
-T = TypeVar("T")
 
 CHUNK_BYTES = 16 << 20
 """Size of the parameters that are averaged at a time."""
@@ -154,7 +150,7 @@ def scores_without_refit(session: Session, local: RowObjective, params: Array) -
     return summed(session, lambda: scores_of(local.objective, lambda _: test, final), own)
 
 
-def summed(session: Session, algorithm: Callable[[], Sums[T]], own: Sequence[int]) -> T:
+def summed[T](session: Session, algorithm: Callable[[], Sums[T]], own: Sequence[int]) -> T:
     """Return the result of an algorithm, of whose pieces this rank computes the ``own`` ones. Collective."""
 
     def total(term: Callable[[int], Term]) -> Array:

@@ -1,7 +1,5 @@
 """Save a run before its ranks wait long for a silent one, so that a kill in that wait loses nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

@@ -1,7 +1,5 @@
 """``inject.freezes`` on MPI."""
 
-from __future__ import annotations
-
 import math
 
 from goco_mpi.core.stragglers import Injection

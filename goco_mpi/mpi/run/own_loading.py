@@ -1,7 +1,5 @@
 """Build a model of the user on all ranks, and check that it is the same on each of them and in a resumed run."""
 
-from __future__ import annotations
-
 import functools
 import time
 

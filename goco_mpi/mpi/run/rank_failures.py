@@ -1,7 +1,5 @@
 """Handling of failed ranks: the others take over their shards' weights and part of the loss, or end the run."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from dataclasses import replace

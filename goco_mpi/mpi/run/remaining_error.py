@@ -1,7 +1,5 @@
 """Assess the result of gossip after its rounds, on MPI."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Manage the files of a run on MPI: checkpoints to resume from, status files, the stop file and the record."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

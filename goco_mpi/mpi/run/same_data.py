@@ -1,7 +1,5 @@
 """Identify the data of a run, and refuse to continue it with other rows."""
 
-from __future__ import annotations
-
 import time
 import zlib
 from dataclasses import replace
@@ -44,7 +42,7 @@ def stamp_of_files(config: DataConfig) -> str | None:
     paths = [Path(config.source, MANIFEST)] if kind == STORE else [Path(file.path) for file in files]
     try:
         found = [path.stat() for path in [*paths, *([Path(config.target)] if kind == "npy" and config.target else [])]]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     if time.time() - max(one.st_ctime for one in found) < COARSEST_TIME_S:
         return None

@@ -1,7 +1,5 @@
 """The inputs of a run's set-up: the layout, the data of this rank, and the settings beside the experiment."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

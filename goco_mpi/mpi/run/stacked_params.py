@@ -1,11 +1,8 @@
 """Collect the last parameters of all ranks, without memory for all of them on one rank."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path
-from typing import TypeVar
 
 import numpy as np
 
@@ -14,10 +11,8 @@ from goco_mpi.mpi.large_messages import one_by_one
 from goco_mpi.mpi.session import Session
 from goco_mpi.record.outcome import STACKED_BYTES
 
-T = TypeVar("T")
 
-
-def stack(
+def stack[T](
     session: Session, params: Array, facts: T, equal: bool, directory: Path | None, one_row: bool = False
 ) -> tuple[Array | None, list[T]]:
     """Return the parameters of all ranks on `Session.root`, shape (n_ranks, n_params), and their facts. Collective.

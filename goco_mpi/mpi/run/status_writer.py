@@ -1,7 +1,5 @@
 """Note the status of one rank between its rounds, for `goco watch`."""
 
-from __future__ import annotations
-
 import math
 import time
 from typing import Any

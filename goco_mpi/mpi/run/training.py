@@ -1,7 +1,5 @@
 """Run an experiment, or minimise an objective, on all ranks: set up the run, drive the rounds, evaluate the result."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import time

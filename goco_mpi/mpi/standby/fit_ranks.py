@@ -4,13 +4,10 @@ The sums start at the first use, and end with the process. A rank that is late i
 next one, within the limit of `goco_mpi.protocol.standby.flow_control`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AbstractContextManager
-from typing import TypeVar
 
 from goco_mpi.compute import threads
 from goco_mpi.mpi import launcher
@@ -29,8 +26,6 @@ from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.pieces.sums import Computation
 from goco_mpi.pieces.terms import Term
 from goco_mpi.protocol.membership.limits import Phase
-
-T = TypeVar("T")
 
 PIECES_OF_TWO_RANKS = 4
 """Two ranks cannot spread the work of a slow one, and each further piece costs a pass over the vector."""
@@ -81,7 +76,7 @@ class FitRanks(Session):
             self.driver.use(holders)
         super().use(holders)
 
-    def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
+    def run[T](self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
         """See `Ranks`."""
         try:
             with threads.single_blas():  # one BLAS limit for all pieces
@@ -93,7 +88,7 @@ class FitRanks(Session):
                 self.end_job(error)
             raise
 
-    def without_late(
+    def without_late[T](
         self,
         action: Callable[[Ranks], T],
         can_spare: Callable[[Collection[int]], bool],
@@ -114,7 +109,7 @@ class FitRanks(Session):
         work = Work.FIRST_LOOK if is_first_look else Work.SET_UP
         return AnsweringRanks(self, lambda ranks: not self.holders.lost(set(ranks)), late, work)
 
-    def agree(self, name: str, value: T) -> T:
+    def agree[T](self, name: str, value: T) -> T:
         """See `Ranks`."""
         try:
             return self.driver.agree(value, name)

@@ -3,8 +3,6 @@
 Communicators with the same ranks share their sums, so that a program which never frees one gets no further threads.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import threading

@@ -4,11 +4,9 @@ The estimators, ``goco run``, the set-up of preconditioned gossip and `goco_mpi.
 imports the rules only after the ranks have met, so that the others do not wait while a slow rank imports them.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
 
@@ -32,8 +30,6 @@ from goco_mpi.record.memory import process_bytes
 if TYPE_CHECKING:
     from goco_mpi.protocol.actions import ComputePiece
     from goco_mpi.protocol.standby.computations import Actions
-
-T = TypeVar("T")
 
 
 ANSWER_EVERY_S = 2e-3
@@ -121,12 +117,12 @@ class SumDriver:
             self.rules.sums.pass_on()
         attend()
 
-    def run(self, computation: Computation[T], compute: Callable[[ComputePiece], None]) -> T:
+    def run[T](self, computation: Computation[T], compute: Callable[[ComputePiece], None]) -> T:
         """Return the result of a computation, or raise its error: the same on all ranks."""
         self.drive(self.rules.run(computation), compute)
         return computation.result()
 
-    def drive(self, actions: Actions[T], compute: Callable[[ComputePiece], None], survives_loss: bool = False) -> T:
+    def drive[T](self, actions: Actions[T], compute: Callable[[ComputePiece], None], survives_loss: bool = False) -> T:
         """Perform the actions of the rules, and return their result. ``compute`` calls `compute` with a term.
 
         Raises
@@ -164,7 +160,7 @@ class SumDriver:
             self.wait_s += time.perf_counter() - began_s
             waiting.check(flow.awaited.intersection)
 
-    def _perform(self, actions: Actions[T], compute: Callable[[ComputePiece], None], survives_loss: bool) -> T:
+    def _perform[T](self, actions: Actions[T], compute: Callable[[ComputePiece], None], survives_loss: bool) -> T:
         from goco_mpi.protocol.actions import Call, ComputePiece
 
         members, sums = self._session.members, self.rules.sums
@@ -210,7 +206,7 @@ class SumDriver:
             self._overslept_s = time.perf_counter() - end_s  # the next sleep is shorter by that
         action.value = value
 
-    def call(self, function: Callable[..., T], *arguments: object) -> T:
+    def call[T](self, function: Callable[..., T], *arguments: object) -> T:
         """Return the result of a function that does not use MPI, and answer other ranks meanwhile."""
         self._look()
         return self._answering(function, *arguments)
@@ -220,7 +216,7 @@ class SumDriver:
         if self._thread is None or any(self.rules.outboxes.values()):
             self.transport.progress()
 
-    def _answering(self, function: Callable[..., T], *arguments: object) -> T:
+    def _answering[T](self, function: Callable[..., T], *arguments: object) -> T:
         return function(*arguments) if self._thread is None else self._thread.run(function, *arguments)
 
     def _wait(self, until: float, waiting: RankWait) -> bool:
@@ -275,7 +271,7 @@ class SumDriver:
         self.rules.sums.leave()
         self.transport.close(self._session.members, phase, self._frees_comm)
 
-    def agree(self, value: T, name: str = "agree") -> T:
+    def agree[T](self, value: T, name: str = "agree") -> T:
         """Return the value that one of the ranks has passed, the same one on every rank."""
         return self.drive(self.rules.agree(name, value), lambda action: None)
 

@@ -3,8 +3,6 @@
 A stopped run does not use that gradient. It may take minutes, or wait for ever for workers that the signal has ended.
 """
 
-from __future__ import annotations
-
 import _thread
 import contextlib
 import signal

@@ -1,7 +1,5 @@
 """Read from the environment when the batch scheduler ends the job."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 

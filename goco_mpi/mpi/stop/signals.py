@@ -4,8 +4,6 @@ A signal that the program does not handle is meant to end the process. The call 
 program can save its result, and the next call that would train exits. Only the stopped run itself may be resumed.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

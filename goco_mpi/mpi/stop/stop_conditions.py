@@ -6,8 +6,6 @@ The exact loss would need a collective, and a gossiped average drifts when messa
 rough for ``method.tolerance``, which has `goco_mpi.protocol.gossip.loss_at_mean`.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

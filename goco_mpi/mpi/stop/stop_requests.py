@@ -5,8 +5,6 @@ file in turn: all would load the file system, and rank 0 may be frozen. A stop f
 it would overrule a user who stopped a queued job, and a success would let it use up a chain of jobs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -4,8 +4,6 @@ A channel does not call MPI. It is given a function that starts a transfer and r
 pass other functions.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

@@ -3,8 +3,6 @@
 The distance in rounds would not identify a slow rank, as that jumps to the newest round whenever it finishes.
 """
 
-from __future__ import annotations
-
 ROUNDS_TO_TRUST = 3
 """Rounds in a row that a suspect must keep up before the rank waits for it again."""
 MAX_ROUNDS_TO_TRUST = 48

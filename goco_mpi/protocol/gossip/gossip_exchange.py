@@ -1,7 +1,5 @@
 """Gossip with the neighbours of a round: send to all of them, and wait for those that are usually in time."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass

@@ -10,8 +10,6 @@ waits for it, even if it is a suspect, for as long as the further rows and a pau
 is above the limit, and a frozen one is not excused again before it sends.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Collection, Sequence

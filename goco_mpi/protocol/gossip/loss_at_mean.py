@@ -8,8 +8,6 @@ the next rank, and leads if there is none. The ranks need not agree: with two le
 of some ranks, or nothing. After a wait in vain, the next checks do not wait for more ranks, until another one answers.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field

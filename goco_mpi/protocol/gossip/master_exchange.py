@@ -4,8 +4,6 @@ The workers send gradients, and the master sends parameters. `goco_mpi.core.meth
 use the channels of the gossip on a star.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Callable, Sequence

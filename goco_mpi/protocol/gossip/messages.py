@@ -6,8 +6,6 @@ A message is one float64 array, so that MPI sends it without copying:
     vector
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

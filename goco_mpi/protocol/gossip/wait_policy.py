@@ -4,8 +4,6 @@ Messages carry the sender's working time, or a slow neighbour would look like a 
 weights cannot make up for them without copies, and a placement cannot balance one large shard.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Protocol

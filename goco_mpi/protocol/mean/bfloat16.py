@@ -1,7 +1,5 @@
 """Send numbers as bfloat16, which takes half of the bytes of single precision."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -19,8 +19,6 @@ counted before, in a step whose end the rank did not see, it does not count agai
 list of the steps in which each rank was last counted.
 """
 
-from __future__ import annotations
-
 import math
 import pickle
 from collections import defaultdict, deque
@@ -331,7 +329,7 @@ class PartialMean:
         for rank in set(ranks) - self.failed:
             self.outboxes[rank].append(message)
 
-    def _end(self, order: Order) -> Generator[Wait, None, None]:
+    def _end(self, order: Order) -> Generator[Wait]:
         """Finish, unless the final state does not arrive. Only a vector is sent; other states keep their version."""
         if isinstance(self._state, VectorState):
             self._times.begin_step()

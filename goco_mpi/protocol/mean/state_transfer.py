@@ -1,7 +1,5 @@
 """Bring a late rank of a partial mean up to date: each rank that has the state sends it a part."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Protocol
 

@@ -15,8 +15,6 @@ References
 Ongaro & Ousterhout, "In search of an understandable consensus algorithm", USENIX ATC 2014, for terms and majorities.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping

@@ -1,7 +1,5 @@
 """The messages by which ranks agree on who takes part in the steps of a partial mean."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from enum import IntEnum

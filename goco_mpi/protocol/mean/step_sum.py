@@ -3,8 +3,6 @@
 `goco_mpi.protocol.mean.partial_mean` decides which ranks these are. They are called the members of the step.
 """
 
-from __future__ import annotations
-
 import struct
 import weakref
 from collections import defaultdict, deque

@@ -5,8 +5,6 @@ late rank at least as long as a transfer takes. A shorter delay then costs what 
 longer one about twice the time of a transfer.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Sequence

@@ -10,8 +10,6 @@ that freezes in a confirmation must be excluded. As in a meeting, the others the
 Slow ranks that are late from the start take part in no attempt. A majority of the other ranks is enough then.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple

@@ -7,8 +7,6 @@ that is slow for all makes no rank stuck.
 The waiting ranks need no leader. They see the same probes in the reports, and thus ask the same rank for the same one.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from typing import NamedTuple

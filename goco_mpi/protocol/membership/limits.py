@@ -4,8 +4,6 @@ Each timeout has one default. A key replaces it, and without a key the variable 
 suspended does not count. No timeout runs for a rank that answers from the program's own code.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import NamedTuple
 

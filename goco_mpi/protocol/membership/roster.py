@@ -8,8 +8,6 @@ the same missing ranks as it does, or when one of them has passed. The missing r
 remaining ranks pass with the same ones.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Iterable
 from typing import Any, NamedTuple

@@ -23,8 +23,6 @@ only decides if the directory of the job shows that the silent ranks have stoppe
 directory, two equal halves both continue, and a smaller minority ends the job `NEEDED_S` after the limit.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Callable

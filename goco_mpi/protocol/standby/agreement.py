@@ -21,8 +21,6 @@ References
 Lamport, "Paxos made simple", ACM SIGACT News 32, 2001.
 """
 
-from __future__ import annotations
-
 import math
 import pickle
 import zlib
@@ -310,7 +308,7 @@ class Agreement:
         self._request, self._answers = Message(Kind.PREPARE, -1), {}
         return found
 
-    def _make_ballot(self, choice: _Choice, ballot: int, own: _Proposal) -> Generator[Wait, None, None]:
+    def _make_ballot(self, choice: _Choice, ballot: int, own: _Proposal) -> Generator[Wait]:
         earlier = None
         if ballot > 0:
             if not (yield from self._ask_voters(choice, Message(Kind.PREPARE, self.number, ballot))):

@@ -13,8 +13,6 @@ A rank also asks for the last state of a solver that has ended on another rank, 
 on with its own sum while it asks, as the other rank may be frozen.
 """
 
-from __future__ import annotations
-
 import io
 import math
 import pickle
@@ -22,7 +20,7 @@ import weakref
 from collections import Counter, deque
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 
@@ -35,8 +33,7 @@ from goco_mpi.protocol.standby.shares import Key, Shares
 from goco_mpi.protocol.standby.standby_sum import StandbySum
 from goco_mpi.protocol.standby.sum_messages import Kind
 
-T = TypeVar("T")
-Actions = Generator[Call | ComputePiece | Wait, None, T]
+type Actions[T] = Generator[Call | ComputePiece | Wait, None, T]
 
 KEPT_BYTES, MIN_KEPT_SUMS = 1 << 26, 8
 """The past that is kept for late ranks: so many bytes, and at least so many sums."""
@@ -170,7 +167,7 @@ class CatchingUp:
             self._next_request_s = now_s + PAUSE_PER_TRANSFER * min(now_s - asked_s, ANSWER_S)
             self._n_asked.clear()
 
-    def unless_skipped(self, computation: Computation[Any], actions: Actions[T]) -> Actions[T | None]:
+    def unless_skipped[T](self, computation: Computation[Any], actions: Actions[T]) -> Actions[T | None]:
         """Return the result of a computation's actions; None if it has gone on from the entry of another rank."""
         sums, packed = self._sums, list[Packed]()
         while True:

@@ -10,14 +10,12 @@ the iteration from there. For the rest of the job they agree on each proposal.
 Either agreement ends the sums so far, so that no term of theirs is taken for a later one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections import deque
 from collections.abc import Callable, Generator, Iterable
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from goco_mpi.compute import threads
 from goco_mpi.compute.vectors import Array
@@ -35,8 +33,6 @@ from goco_mpi.protocol.standby.flow_control import FlowControl
 from goco_mpi.protocol.standby.shares import Shares
 from goco_mpi.protocol.standby.standby_sum import STATE_KINDS, StandbySum
 from goco_mpi.protocol.standby.sum_messages import Kind
-
-T = TypeVar("T")
 
 RESULT, STATE, VALUE = "result", "state", "value"
 """The things on which ranks agree."""
@@ -154,7 +150,7 @@ class Computations:
         self.flow.count(8 * total.size)
         return total
 
-    def agree(self, name: str, value: T) -> Actions[T]:
+    def agree[T](self, name: str, value: T) -> Actions[T]:
         """Return the value of one rank, between two computations."""
         self._waited_until_s = self._clock()
         _, chosen = yield from self._choose(name, VALUE, value)
@@ -165,7 +161,7 @@ class Computations:
         """Return the label of the next sum or share. It differs on ranks that have taken different chosen values."""
         return computation.label ^ self.agreement.history
 
-    def _unless_ended(self, actions: Generator[ComputePiece | Wait, None, T]) -> Actions[T | None]:
+    def _unless_ended[T](self, actions: Generator[ComputePiece | Wait, None, T]) -> Actions[T | None]:
         """Return the result of a sum or a share; None if ranks differ, or if the others have ended the computation."""
         sums = self.sums
         with contextlib.closing(actions):
@@ -284,6 +280,6 @@ def _team_of(rank: int, holders: PieceHolders) -> Team:
     return Team(holders.groups.part_of(rank, holders.n_teams), holders.n_teams, holders.held(rank))
 
 
-def _for_ever() -> Generator[Wait, None, None]:
+def _for_ever() -> Generator[Wait]:
     while True:
         yield Wait(math.inf)

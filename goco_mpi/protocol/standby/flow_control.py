@@ -6,8 +6,6 @@ reports when it begins a window. It only does so after all ranks have begun the 
 most two windows. All ranks wait before the same call, so that no sum lacks the pieces of a waiting rank.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 

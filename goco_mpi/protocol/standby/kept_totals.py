@@ -4,8 +4,6 @@ In a sliced sum, each team keeps only its own slice of the total. To answer a ra
 computes the requested piece again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

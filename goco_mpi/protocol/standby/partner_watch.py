@@ -9,8 +9,6 @@ between two running ranks takes less than ``MAX_PAUSE_S``:
   pause, a rank must not go on alone until its partner has answered a question, and it knows all choices of the partner.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Successive sums may differ much in cost and in length. The time for computing is
 progress, and the time for messages from its length and from the last sums of about that length.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import pairwise
 

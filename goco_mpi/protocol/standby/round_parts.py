@@ -4,8 +4,6 @@ They are single pieces, and sums of the pieces of a rank or of a group of ranks.
 has the rules.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 

@@ -10,8 +10,6 @@ of its group are past that round. A rank that fell behind can repeat the steps, 
 A rank may want only some columns of a value. It sends their mask once, and gets all columns until that has arrived.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable

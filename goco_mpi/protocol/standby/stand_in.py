@@ -12,8 +12,6 @@ A rank that was late gets no time. It then never finishes, and does not show how
 are slow, and these costs are high, they get their time again after 1, 2, 4, 8, ... rounds.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 

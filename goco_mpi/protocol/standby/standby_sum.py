@@ -29,8 +29,6 @@ rank that fell behind takes them and computes nothing for these rounds. `goco_mp
 these totals for solvers, and `goco_mpi.protocol.standby.flow_control` for programs.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence

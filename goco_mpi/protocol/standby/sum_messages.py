@@ -1,7 +1,5 @@
 """The messages of a standby sum, and the parts into which they divide long vectors."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 import numpy as np

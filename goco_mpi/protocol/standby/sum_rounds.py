@@ -6,8 +6,6 @@ parameters of the newest round are the result. `goco_mpi.mpi.run.sums.last_point
 A rank whose solver has ended may still freeze. So the others go on until two holders of a piece have the result.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import astuple

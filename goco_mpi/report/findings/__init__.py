@@ -5,8 +5,6 @@ There are two questions. Where did the *seconds* of a round go: waiting, computi
 (heterogeneity) or by noise? If the record does not answer a question, the finding says so.
 """
 
-from __future__ import annotations
-
 from goco_mpi.report.findings.convergence import differences, progress
 from goco_mpi.report.findings.facts import Finding, RunFacts
 from goco_mpi.report.findings.time_use import seconds

@@ -1,7 +1,5 @@
 """Find out what the rounds of a run achieved: whether the error still fell at the end, and what limited it if not."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The facts about a run from which findings are derived, and the findings."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 from typing import Literal

@@ -1,7 +1,5 @@
 """Name the remedy for a run whose test rows show heavy overfitting. `goco_mpi.linear.model_scores` finds that."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Find out how a run spent its time: waiting, computing, or messages and mixing."""
 
-from __future__ import annotations
-
 import math
 
 from goco_mpi.report.curves import percent

@@ -1,7 +1,5 @@
 """Base class of the methods on stacked parameters, and the messages between simulated workers."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Any
 

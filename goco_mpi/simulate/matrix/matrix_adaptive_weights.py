@@ -3,8 +3,6 @@
 Tests `goco_mpi.core.methods.adaptive_weights`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

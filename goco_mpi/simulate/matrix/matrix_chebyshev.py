@@ -1,7 +1,5 @@
 """Chebyshev gossip on stacked parameters; tests `goco_mpi.core.methods.chebyshev`."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -4,8 +4,6 @@ Messages are not packed here: they are whole vectors with masks of the coordinat
 choices come from the same streams as in a real run.
 """
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Exact diffusion on stacked parameters; tests `goco_mpi.core.methods.exact_diffusion`."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from goco_mpi.compute.vectors import Array

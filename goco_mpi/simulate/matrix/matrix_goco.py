@@ -1,7 +1,5 @@
 """Gossip with local gradient steps on stacked parameters; tests `goco_mpi.core.methods.goco` and `dgd`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

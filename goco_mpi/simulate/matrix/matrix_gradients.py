@@ -6,8 +6,6 @@ Here A_i are the rows of the shards that worker i holds, with weights c_i and ta
 derivatives of the loss with respect to the model's outputs.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Coded push-pull on stacked parameters; tests `goco_mpi.core.methods.push_pull`."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from goco_mpi.compute.vectors import Array

@@ -1,7 +1,5 @@
 """Quasi-global momentum on stacked parameters; tests `goco_mpi.core.methods.qg_momentum`."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from goco_mpi.compute.vectors import Array

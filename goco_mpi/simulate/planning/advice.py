@@ -1,7 +1,5 @@
 """Describe the result of a plan: the best settings, and their speed compared with the alternatives."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Sequence

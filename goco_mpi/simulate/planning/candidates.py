@@ -4,8 +4,6 @@ The search compares methods first, and then varies the settings of the best one.
 parameters the result does, too; the times of lbfgs and exact GOCO are only given for comparison.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import re

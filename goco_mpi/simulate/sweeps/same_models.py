@@ -1,7 +1,5 @@
 """Refuse to keep the runs of a sweep if a model of the user now has other data or first parameters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from goco_mpi.config.compatibility import with_ranks

@@ -8,8 +8,6 @@
     OUT/results.csv                    one row per member and recorded round
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 from pathlib import Path

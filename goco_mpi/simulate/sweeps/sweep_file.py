@@ -19,8 +19,6 @@
 `goco_mpi.simulate.sweeps.sweep_runner` runs the members.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 import math

@@ -3,8 +3,6 @@
 Numbers would change with the sweep file, and names hide the base experiment. A checksum changes when the run would.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from typing import Any

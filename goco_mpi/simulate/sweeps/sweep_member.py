@@ -1,7 +1,5 @@
 """Write one member of a sweep as an experiment file, for a job that runs it separately."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 from typing import Any, BinaryIO

@@ -4,8 +4,6 @@ An interrupted sweep can be continued: members with a complete run directory are
 resume from their checkpoints.
 """
 
-from __future__ import annotations
-
 import contextlib
 import csv
 import io

@@ -1,7 +1,5 @@
 """A queue of events in simulated time."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import heapq

@@ -1,7 +1,5 @@
 """Simulate the rounds of all ranks, and their messages, in simulated time."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Exchange vectors in simulated time, in which messages take time on the ranks and in the network."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Protocol

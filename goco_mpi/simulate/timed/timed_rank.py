@@ -1,7 +1,5 @@
 """Drive the rounds of one rank in simulated time."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import partial

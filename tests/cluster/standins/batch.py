@@ -1,7 +1,5 @@
 """What the stand-ins of qsub and bsub have in common: reading directives, and running a job as a scheduler does."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Write one rank's parts of the checkpoints, in a thread while the rounds continue."""
 
-from __future__ import annotations
-
 import errno
 import math
 import sys

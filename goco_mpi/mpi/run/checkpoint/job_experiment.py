@@ -1,7 +1,5 @@
 """Fill in the keys of an experiment that follow from the job, or from the run that the job resumes."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Find the state with which a run begins: a checkpoint, or the parameters of another run."""
 
-from __future__ import annotations
-
 import itertools
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """Find the newest checkpoint that the ranks can read, and read the files of this rank."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Sum vectors over all ranks with MPI's nonblocking allreduce."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from goco_mpi.compute.vectors import Array

@@ -1,7 +1,5 @@
 """Drive a rank's rounds on MPI: compute gradients and transfer messages when the rounds ask for it."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterator

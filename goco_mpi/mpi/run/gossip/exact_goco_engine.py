@@ -1,7 +1,5 @@
 """A run of exact GOCO, which is gossip with its own result."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from collections.abc import Sequence

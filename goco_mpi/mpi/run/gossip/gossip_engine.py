@@ -1,7 +1,5 @@
 """A run of GOCO, from its set-up to its result. The baselines with an allreduce or a master take the same steps."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import time

@@ -5,8 +5,6 @@ each rank restarts alone, and only uses messages whose sender knows of as many f
 exponential graphs stay connected. A replay would need all received vectors.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from goco_mpi.core.methods import Encoding

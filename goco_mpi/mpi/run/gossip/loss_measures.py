@@ -1,7 +1,5 @@
 """Measure the loss before the rounds: its curvature for the learning rate, and how much the shards differ."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Compute the shared preconditioner of gossip at the start of the rounds, in sums that wait for no slow rank."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Read the state with which each rank resumes, also if the checkpoint has no file of that rank."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from goco_mpi.config.layout import Layout

@@ -1,7 +1,5 @@
 """``method.tolerance`` of gossip on MPI: end the rounds without waiting for any rank."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from typing import Any, cast

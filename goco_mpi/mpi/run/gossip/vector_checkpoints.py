@@ -1,7 +1,5 @@
 """Write the checkpoints of methods that exchange vectors, in which each rank stores its own state."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import threading

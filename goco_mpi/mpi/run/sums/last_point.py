@@ -1,7 +1,5 @@
 """Join the slices of the newest point after the rounds, so that a stop needs no answer from other ranks."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from goco_mpi.linear.solvers.solver_run import Moment, SolverRun

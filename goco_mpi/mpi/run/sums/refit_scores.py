@@ -1,7 +1,5 @@
 """Find the test scores of a run that refits, and say to which model they belong."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple, cast

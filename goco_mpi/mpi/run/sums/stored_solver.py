@@ -1,7 +1,5 @@
 """Read the solver with which all ranks resume, also on another number of ranks."""
 
-from __future__ import annotations
-
 import contextlib
 
 from goco_mpi.core.methods import State, WorkerContext

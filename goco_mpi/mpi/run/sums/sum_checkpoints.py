@@ -1,7 +1,5 @@
 """Write the checkpoints of exact sums, in which one rank stores the state of the solver for all."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """A run of the default method, from its set-up to its result."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import time
