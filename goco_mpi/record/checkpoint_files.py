@@ -5,6 +5,7 @@ A checkpoint is a directory with one file per rank. All checkpoints are beside t
 =====================================================  ==============================================================
 ``DIR.checkpoints/checkpoint-00000042/rank00003.npz``  state of rank 3 (`goco_mpi.record.flatten`)
 ``DIR.checkpoints/checkpoint-00000042/complete.json``  metadata; written when a run can resume from the files
+``DIR.checkpoints/rank00003.snapshots``                its history so far (`goco_mpi.record.snapshot_file`)
 =====================================================  ==============================================================
 
 With exact sums only one of the files has the parameters and the state of the solver, which are the same on all ranks.
@@ -42,6 +43,7 @@ from goco_mpi.record import data_identity
 from goco_mpi.record.atomic_files import atomic_file, companion, is_plain_file, is_temporary, write_trial
 from goco_mpi.record.claim import Claim
 from goco_mpi.record.data_identity import DataIdentity
+from goco_mpi.record.snapshot_file import SnapshotFile, remove_snapshots
 
 SCHEMA_VERSION = 2
 BY_DEVIATION = "by_deviation"
@@ -50,6 +52,8 @@ MAY_LACK_RANKS = "may_lack_ranks"
 """A key of ``complete.json`` in an accepted checkpoint. Its ``rounds`` are those of the rank that has accepted it."""
 IS_RECORDED = "is_recorded"
 """A key of ``complete.json`` in the newest checkpoint of a finished run, whose result has been recorded."""
+FIRST_JOB = "first_job"
+"""The key for the token of a resumed run's first job, in a checkpoint's ``metadata`` and a record's ``environment``."""
 LOOSE = "is_loose"
 """A key in the state of a rank that may not fit those of the others. A resumed run then starts at their mean."""
 MAY_CHANGE = ("rounds", "stop", "checkpoint", "record")
@@ -124,6 +128,12 @@ class CompleteCheckpoint:
         return [file for file in self.path.iterdir() if re.fullmatch(OWN_FILES, file.name) and file.name not in unused]
 
 
+def first_job(document: Mapping[str, Any]) -> str | None:
+    """Return the token of the job that began the run of a checkpoint; None if its release had no tokens."""
+    token: str | None = document["metadata"].get(FIRST_JOB, document.get("job"))
+    return token
+
+
 def has_one_solver(config: RunConfig) -> bool:
     """Return whether the state of one rank serves all ranks of an experiment, however many they are."""
     return method_class(config.method.kind).exchange == "standby"
@@ -190,6 +200,15 @@ class CheckpointFiles:
         """Protect exactly these checkpoints from deletion."""
         self._protected = {checkpoint.path.name for checkpoint in checkpoints}
 
+    def snapshot_file(self, rank: int) -> SnapshotFile:
+        """Return the file with the snapshots of a rank."""
+        return SnapshotFile(self.directory, rank, first_job(self._document))
+
+    def remove_snapshots(self) -> None:
+        """Delete the snapshots of all ranks, when their rows are recorded."""
+        if not self.is_displaced():
+            remove_snapshots(self.directory)
+
     def check_writable(self) -> None:
         """Check before the first round that this rank can write checkpoints. No directory is created.
 
@@ -226,7 +245,7 @@ class CheckpointFiles:
         OSError
             If the file cannot be written. Nothing is left behind then.
         """
-        if self._is_displaced():
+        if self.is_displaced():
             return
         header = json.encode({"rank": rank, "round": round_, **self._document})
         content: dict[str, Any] = {
@@ -260,7 +279,7 @@ class CheckpointFiles:
         path = self.directory / _name(number)
         if (found := _marked(path)) and (MAY_LACK_RANKS not in found.document or found.newest_round >= round_):
             return True
-        if len(ranks_in(path)) < n_parts or self._is_displaced():
+        if len(ranks_in(path)) < n_parts or self.is_displaced():
             return False
         self._mark(path, {"rounds": [round_] * self._n_ranks, MAY_LACK_RANKS: True})
         self.tidy()
@@ -276,7 +295,7 @@ class CheckpointFiles:
         All checkpoints are examined, not only the newest: on a network file system a rank may see the files of the
         others late, so that none of them was the last when it wrote its own.
         """
-        if self._is_displaced():
+        if self.is_displaced():
             return
         with contextlib.suppress(OSError):
             paths = checkpoint_paths(self.directory)
@@ -291,7 +310,7 @@ class CheckpointFiles:
     def remove_after(self, number: int) -> None:
         """Delete the checkpoints with higher numbers."""
         with contextlib.suppress(OSError):
-            if newest_number(self.directory) > number and not self._is_displaced():
+            if newest_number(self.directory) > number and not self.is_displaced():
                 remove_all(self.directory, after=number)
 
     def _of_this_job(self) -> list[CompleteCheckpoint]:
@@ -311,7 +330,8 @@ class CheckpointFiles:
     def _mark(self, path: Path, facts: dict[str, Any]) -> None:
         _write_document(path, self._document | facts)
 
-    def _is_displaced(self) -> bool:
+    def is_displaced(self) -> bool:
+        """Return whether another job has taken the directory."""
         return self._claim is not None and self._claim.is_lost()
 
 
@@ -334,6 +354,8 @@ def remove_all(directory: Path, after: int = -1, up_to: float = math.inf) -> Non
     for path in checkpoint_paths(directory):
         if after < number_of(path) <= up_to:
             remove_checkpoint(path)
+    if not has_files(directory):
+        remove_snapshots(directory)
     with contextlib.suppress(OSError):
         directory.rmdir()
 

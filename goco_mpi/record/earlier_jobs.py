@@ -4,17 +4,13 @@ A record and a checkpoint belong to one run if they name the same first job. A r
 another one, though its record stays in the directory until the new run ends.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
 from goco_mpi.errors import InputError
-from goco_mpi.record.checkpoint_files import MAY_CHANGE, CompleteCheckpoint
+from goco_mpi.record.checkpoint_files import FIRST_JOB, MAY_CHANGE, CompleteCheckpoint, first_job
 from goco_mpi.record.outcome import Outcome, TableRows
-
-FIRST_JOB = "first_job"
-"""The key for the token of a resumed run's first job, in a checkpoint's ``metadata`` and a record's ``environment``."""
 
 
 @dataclass(frozen=True)
@@ -29,12 +25,6 @@ class CheckpointWithHistory(CompleteCheckpoint):
 
     history: TableRows = ()
     rows_missing_before: Sequence[int] = ()
-
-
-def first_job(document: Mapping[str, Any]) -> str | None:
-    """Return the token of the job that began the run of a checkpoint; None if its release had no tokens."""
-    token: str | None = document["metadata"].get(FIRST_JOB, document.get("job"))
-    return token
 
 
 def is_in_record(out: Path, checkpoint: CompleteCheckpoint) -> bool:
@@ -88,22 +78,20 @@ def with_histories(out: Path, checkpoints: Sequence[CompleteCheckpoint]) -> tupl
 def with_earlier_rows(outcome: Outcome, checkpoint: CompleteCheckpoint | None) -> Outcome:
     """Return the outcome of a job that began at a checkpoint, with the history of the whole run as far as it is known.
 
-    The job's own rows count from the newest round in the checkpoint. An earlier row has parameters of that round.
+    The rows of the outcome include those of crashed jobs, if their snapshots were intact.
     """
     if checkpoint is None:
         return outcome
-    first = min(checkpoint.newest_round, outcome.history[-1]["round"])
-    if len(set(checkpoint.rounds)) == 1:  # a solver may have gone back by a round
-        first = min(first, outcome.history[0]["round"])
-    own = [row for row in outcome.history if row["round"] >= first]
+    own = outcome.history
+    first = min(checkpoint.newest_round, own[0]["round"])
     if not (isinstance(checkpoint, CheckpointWithHistory) and checkpoint.history[0]["round"] < first):
-        return replace(outcome, history=own)
+        return outcome
     earlier = [row for row in checkpoint.history if row["round"] < first]
     missing = [row["round"] for row in earlier if row["round"] in checkpoint.rows_missing_before]
     following = checkpoint.history[len(earlier) :]
     is_covered = bool(following) and following[0]["round"] not in checkpoint.rows_missing_before
     is_late = earlier[-1]["round"] + checkpoint.document["config"]["record"]["every"] < own[0]["round"]
-    if is_late and (outcome.is_provisional or not is_covered):  # as after a job that has left no record
+    if is_late and (outcome.is_provisional or not is_covered):  # the snapshots of a crashed job are lost
         missing.append(own[0]["round"])
     rank_loss = ["rank_loss"] if "rank_loss" in own[-1] else []  # the key record.rank_loss may have changed
     columns = [*(name for name in earlier[0] if name != "rank_loss"), *rank_loss]

@@ -1,5 +1,8 @@
 """Observers that keep in memory what the record of a run needs: parameters and costs, events, times."""
 
+import math
+from collections.abc import Iterator, Sequence
+
 import numpy as np
 from numpy.typing import NDArray
 
@@ -9,6 +12,7 @@ from goco_mpi.protocol.counters import CumulativeCost
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.events import NONE, EventLog
+from goco_mpi.record.snapshot_file import Snapshot
 
 SNAPSHOT_BYTES = 64 << 20
 """Memory for snapshots; with more of them, every other one is dropped."""
@@ -40,6 +44,10 @@ class Snapshots(Observer):
     attendances : list of Attendance
     errors : dict of int to float
         The method's own estimate of the remaining error in each of the rounds; infinite if it has none.
+    first_round : int
+        The round from which the snapshots of this rank cover the run.
+    earlier_losses : dict of int to float
+        F in the rounds of a crashed job, as far as the method knew it.
     """
 
     def __init__(self, every: int, keeps_params: bool = True) -> None:
@@ -51,10 +59,54 @@ class Snapshots(Observer):
         self.costs: list[CumulativeCost] = []
         self.attendances: list[Attendance] = []
         self.errors: dict[int, float] = {}
+        self.first_round = 0
+        self.earlier_losses: dict[int, float] = {}
+        self._earlier: Sequence[Snapshot] = ()
+
+    def resume(self, earlier: Sequence[Snapshot], first_round: int) -> None:
+        """Take the snapshots of a crashed job, before `start`. Without them, the history begins in ``first_round``."""
+        self._earlier, self.first_round = earlier, first_round
 
     def start(self, rank: Rounds) -> None:
-        """Take the first snapshot."""
-        self._append(rank.round, rank.counts.wall_s, rank)
+        """Take the first snapshot, unless those of a crashed job reach this round."""
+        earlier, self._earlier = [one for one in self._earlier if one.round <= rank.round], ()
+        if earlier and earlier[-1].round + earlier[-1].every > rank.round:
+            self.first_round = earlier[0].round
+            self._restore(earlier)
+        else:
+            self.first_round = max(self.first_round, rank.round)
+            self._append(rank.round, rank.counts.wall_s, rank)
+
+    def stored(self, losses: dict[int, float]) -> Iterator[Snapshot]:
+        """Return the present snapshots for their file. Another thread may iterate over them."""
+        every, first_round, errors, earlier_losses = self.every, self.first_round, self.errors, self.earlier_losses
+        rows = list(zip(self.rounds, self.times_s, self.costs, self.attendances, self.params, strict=True))
+        return (
+            Snapshot(
+                round=int(round_),
+                every=every,
+                time_s=float(time_s),
+                bytes_sent=float(cost.bytes_sent),
+                shard_gradients=float(cost.shard_gradients),
+                attendance=(int(age.reached), int(age.behind_until), int(age.outrun_until)),
+                error=float(errors[round_]),
+                loss=float(earlier_losses.get(round_, losses.get(round_, math.nan))),
+                params=np.ascontiguousarray(params, np.float64).view(np.uint8).data,
+            )
+            for round_, time_s, cost, age, params in rows
+            if round_ >= first_round
+        )
+
+    def _restore(self, earlier: Sequence[Snapshot]) -> None:
+        for one in earlier:
+            self.rounds.append(one.round)
+            self.times_s.append(one.time_s)
+            self.params.append(np.frombuffer(one.params).copy())
+            self.costs.append(CumulativeCost(one.bytes_sent, one.shard_gradients))
+            self.attendances.append(Attendance(*one.attendance))
+            self.errors[one.round] = one.error
+            if not math.isnan(one.loss):
+                self.earlier_losses[one.round] = one.loss
 
     def after_round(self, rank: Rounds) -> None:
         """Take a snapshot if this is the first time at or past the next multiple of ``every``."""
@@ -63,7 +115,7 @@ class Snapshots(Observer):
             self._skipped = due  # other ranks have the parameters of that round
         if max(self.rounds[-1], self._skipped) >= due or (self.keeps_params and rank.lag):
             return
-        if self.keeps_params and len(self.params) >= n_snapshots(rank.result.nbytes):
+        while self.keeps_params and len(self.params) >= n_snapshots(rank.result.nbytes):
             self.thin(2 * self.every)
         self._append(due, rank.elapsed_at(rank.last.mixed_s), rank, self.keeps_params)
 

@@ -189,7 +189,7 @@ def test_a_resumed_asynchronous_run_can_be_replayed(session: Session, name: str)
         assert resumed.history[-1]["round"] > max(resumed.resumed_from.rounds)
         assert_replays(directory, config, resumed)
     assert resumed.loss_start == first.history[0]["loss"]
-    assert resumed.history[0]["round"] == min(resumed.resumed_from.rounds)
+    assert resumed.history[0]["round"] == max(resumed.resumed_from.rounds)
     assert resumed.history[-1]["loss"] < resumed.loss_start
     for row in resumed.ranks:
         assert row["checkpoints_failed"] == 0
@@ -350,9 +350,9 @@ def test_the_only_checkpoint_continues_without_a_damaged_file(session: Session, 
             session.barrier()
             resumed = run_with_checkpoints(session, out, replace(config, rounds=24), resume=True)
             if resumed is not None and first is not None:
-                assert resumed.resumed_from is not None and resumed.history[0]["round"] >= 19
+                assert resumed.resumed_from is not None and min(resumed.resumed_from.rounds) >= 19
                 gained = first.first_loss - first.history[-1]["loss"]
-                for row in (resumed.history[0], resumed.history[-1]):
+                for row in [row for row in resumed.history if row["round"] >= 19]:
                     assert row["loss"] < first.history[-1]["loss"] + 0.1 * gained
                 assert file.name not in [one.name for one in resumed.resumed_from.files()]
 

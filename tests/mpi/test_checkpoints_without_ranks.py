@@ -8,12 +8,13 @@ from unittest import mock
 import numpy as np
 import pytest
 from mpi4py import MPI
+from resumed_runs import resumed_in
 
 from goco_mpi import train
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter
 from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.record.checkpoint_files import complete_checkpoints, directory_of
+from goco_mpi.record.checkpoint_files import checkpoint_paths, complete_checkpoints, directory_of
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
 
@@ -107,10 +108,11 @@ def test_exact_sums_keep_two_new_checkpoints_during_a_freeze(folder, frozen, per
     tables = {**SUMS, "checkpoint": period}
     whole = train(tables, out=folder / "run", observers=[Freeze(folder, frozen, 2, 10)])
     assert [one.newest_round for one in complete_checkpoints(directory_of(folder / "killed"))] == [10, 9]
-    assert len(list(directory_of(folder / "killed").iterdir())) <= 4  # by time, ranks may choose different numbers
+    assert len(checkpoint_paths(directory_of(folder / "killed"))) <= 4  # by time, ranks may choose different numbers
     WORLD.Barrier()
     resumed = train(tables, out=folder / "killed", resume=True)
-    assert resumed.history[0]["round"] >= 8
+    assert resumed_in(folder / "killed") >= 8
+    assert [row["round"] for row in resumed.history] == [row["round"] for row in whole.history]
     np.testing.assert_array_equal(resumed.x, whole.x)
     assert WORLD.rank or replay(read_run(folder / "killed")).agrees
 
@@ -145,8 +147,10 @@ def test_gossip_resumes_without_the_file_of_a_frozen_rank(folder, kind, frozen, 
         shutil.copytree(directory_of(folder / "killed"), directory_of(folder / "short"))
     assert frozen in train({**tables, "rounds": 45}, out=folder / "short", resume=True).left_out
     resumed = train({**tables, "rounds": 300, "checkpoint": {}}, out=folder / "killed", resume=True)
-    assert resumed.history[0]["round"] >= 38
-    assert resumed.history[0]["loss"] < 0.2 * np.mean(TARGETS**2) / 2
+    assert resumed_in(folder / "killed") >= 38
+    losses = {row["round"]: row["loss"] for row in resumed.history}
+    assert list(losses)[:3] == [0, 20, 40]
+    assert losses[40] < 0.2 * np.mean(TARGETS**2) / 2
     np.testing.assert_allclose(resumed.x, BEST, atol=error)
     assert WORLD.rank or replay(read_run(folder / "killed")).agrees
 
@@ -161,7 +165,7 @@ def test_checkpoints_by_time_and_of_a_master_go_on(folder, kind, period):
         freeze.all, freeze.healthy = WORLD.Split(WORLD.rank < 2), MPI.COMM_SELF
     train({**tables, "rounds": 50}, out=folder / "run", observers=[freeze])
     resumed = train({**tables, "rounds": 200, "checkpoint": {}}, out=folder / "killed", resume=True)
-    assert resumed.history[0]["round"] >= 35
+    assert resumed_in(folder / "killed") >= 35
     np.testing.assert_allclose(resumed.x, BEST, atol=3e-3)
 
 
@@ -173,7 +177,7 @@ def test_ranks_that_wait_at_the_end_save_their_state(folder, kind, error):
     train({**tables, "rounds": 7}, out=folder / "run", observers=[Freeze(folder, 0, saves=True)])
     assert rounds_in(folder / "run") == rounds_in(folder / "killed") == [7]
     resumed = train({**tables, "rounds": 300}, out=folder / "killed", resume=True)
-    assert resumed.history[0]["round"] == 7
+    assert resumed_in(folder / "killed") == 7
     np.testing.assert_allclose(resumed.x, BEST, atol=error)
     assert replay(read_run(folder / "killed")).agrees
 

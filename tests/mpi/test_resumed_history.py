@@ -1,11 +1,15 @@
-"""A resumed run has the history of its earlier jobs, as far as they have recorded it, and never that of another run."""
+"""A resumed run has the history of its earlier jobs, also if they crashed, and never that of another run."""
 
 import json
+import os
 import shutil
+from unittest import mock
 
+import numpy as np
 import pytest
 
 from goco_mpi import train
+from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.run_directory import read_run
 
@@ -29,11 +33,21 @@ class Jobs:
         return train(tables, out=out or self.out, resume=not force, force=force)
 
     def crash(self, rounds, **options):
-        """Run a job that leaves its checkpoints, and the record that was there before."""
+        """Run a job that leaves its checkpoints and its snapshots, and the record that was there before."""
         kept = self.out.with_name("kept")
         self.on_root(lambda: self.out.exists() and shutil.copytree(self.out, kept))
-        self.run(rounds, **options)
+        with mock.patch.object(CheckpointWriter, "clean_up"):
+            self.run(rounds, **options)
         self.on_root(lambda: (shutil.rmtree(self.out), kept.exists() and kept.rename(self.out)))
+
+    def snapshot_files(self):
+        self.session.barrier()
+        return self.session.from_root(lambda: sorted(checkpoint_files.directory_of(self.out).glob("*.snapshots")))
+
+    def cut_snapshots(self, ranks, part):
+        """Keep only the first part of the files of some ranks."""
+        files = self.snapshot_files()[ranks]
+        self.on_root(lambda: [os.truncate(file, int(part * file.stat().st_size)) for file in files])
 
     def on_root(self, function):
         self.session.barrier()
@@ -69,10 +83,55 @@ def test_three_jobs_have_the_history_of_one(jobs, kind):
     assert jobs.run(12, kind).history == last.history
 
 
-def test_rows_of_crashed_jobs_are_marked_as_missing(jobs):
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("kind", list(METHODS))
+def test_crashed_jobs_keep_their_rows(jobs, kind):
+    whole = jobs.run(12, kind, out=jobs.out.with_name("whole"))
+    jobs.crash(5, kind=kind)
+    jobs.crash(8, kind=kind)
+    found = jobs.run(12, kind)
+    assert rounds_of(found) == rounds_of(whole)
+    for name in ("loss", "test_score", "consensus_distance"):
+        values, expected = (np.array([row[name] for row in run.history], float) for run in (found, whole))
+        np.testing.assert_allclose(values, expected, rtol=1e-9, atol=1e-14)
+    for name in ("wall_s", "bytes_sent", "shard_gradients"):
+        assert [row[name] for row in found.history] == sorted(row[name] for row in found.history)
+    assert "rows_missing_before" not in read_run(jobs.out).run["result"]
+    assert not jobs.snapshot_files()
+
+
+def test_rows_of_a_crashed_job_follow_the_recorded_ones(jobs):
+    jobs.run(4)
+    jobs.crash(8)
+    assert rounds_of(jobs.run(10)) == list(range(11))
+    assert "rows_missing_before" not in read_run(jobs.out).run["result"]
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("part", [0.0, 0.5])
+@pytest.mark.parametrize("kind", ["allreduce", "lbfgs"])
+def test_other_ranks_replace_damaged_snapshots(jobs, kind, part):
+    whole = jobs.run(12, kind, out=jobs.out.with_name("whole"))
+    jobs.crash(8, kind=kind)
+    jobs.cut_snapshots(slice(1), part)
+    found = jobs.run(12, kind)
+    assert rounds_of(found) == rounds_of(whole)
+    assert [row["loss"] for row in found.history] == pytest.approx([row["loss"] for row in whole.history], rel=1e-9)
+
+
+def test_a_rank_without_snapshots_adds_no_later_parameters(jobs):
+    whole = jobs.run(12, "goco", out=jobs.out.with_name("whole"))
+    jobs.crash(8, kind="goco")
+    jobs.cut_snapshots(slice(1), 0.0)
+    first = jobs.run(12, "goco").history[0]
+    assert (first["round"], first["consensus_distance"]) == (0, 0.0)
+    assert first["loss"] == pytest.approx(whole.history[0]["loss"], rel=1e-12)
+
+
+def test_rows_without_any_snapshots_are_marked_as_missing(jobs):
     jobs.run(2)
-    jobs.crash(6)
     jobs.crash(10)
+    jobs.cut_snapshots(slice(None), 0.5)
     jobs.run(12)
     assert rounds_of(jobs.run(14)) == [0, 1, 2, 10, 11, 12, 13, 14]
     assert read_run(jobs.out).run["result"]["rows_missing_before"] == [10]
@@ -81,6 +140,7 @@ def test_rows_of_crashed_jobs_are_marked_as_missing(jobs):
 def test_rows_of_a_replaced_run_are_not_taken(jobs):
     jobs.run(8)
     jobs.crash(4, force=True)
+    jobs.cut_snapshots(slice(None), 0.0)
     assert rounds_of(jobs.run(10)) == list(range(4, 11))
 
 
@@ -105,6 +165,7 @@ def test_last_row_of_a_provisional_record_is_not_taken_after_a_crash(jobs):
     jobs.run(4)
     jobs.change_record(lambda run: run["result"].update(provisional=True))
     jobs.crash(8)
+    jobs.cut_snapshots(slice(None), 0.0)
     assert rounds_of(jobs.run(10)) == [0, 1, 2, 3, 8, 9, 10]
 
 

@@ -689,6 +689,17 @@ def test_a_late_rank_does_not_change_recorded_losses(session: Session) -> None:
     assert {row["consensus_distance"] for row in found} == {0.0}
 
 
+@pytest.mark.mpi(min_size=2)
+def test_a_rank_that_resumes_behind_gives_no_early_row(session):
+    snapshots, first = Snapshots(10), 3 if session.root else 20
+    snapshots.resume([], first_round=20)
+    snapshots.start(rank_in(first, 0, 1.0))
+    snapshots.replace_last(30, rank_in(30, 50, 5.0))
+    local = SimpleNamespace(loss=lambda x: float(x @ x) / session.size, test_scores=lambda x: None)
+    found, _ = evaluate.history(session, local, snapshots)
+    assert [row["round"] for row in found] == [20, 30]
+
+
 def test_observers_are_called_in_the_order_of_a_round() -> None:
     calls: list[tuple[str, int]] = []
 

@@ -26,8 +26,8 @@ def joined(outcome):
     return [row["round"] for row in found.history], found.rows_missing_before
 
 
-def test_a_slow_rank_gives_no_early_row():
-    assert joined(resumed([0, 10, 20], [3, 20], [3, 20, 30])) == ([0, 10, 20, 30], None)
+def test_rows_of_a_crashed_job_replace_the_recorded_ones():
+    assert joined(resumed([0, 10, 15], [40], [10, 20, 30, 40, 50])) == ([0, 10, 20, 30, 40, 50], None)
 
 
 @pytest.mark.parametrize(("first", "missing"), [(40, [40]), (60, [60])])

@@ -13,6 +13,7 @@ import own_models
 import pytest
 
 from goco_mpi.cli.main import main
+from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.sweeps import sweep_file
 from goco_mpi.simulate.sweeps.sweep_file import read_sweep
 
@@ -113,7 +114,9 @@ def test_a_stopped_or_killed_member_resumes(mpiexec, tmp_path, number):
     assert json.loads(resumed.with_name("run.json").read_text())["result"]["stopped_by"] == "rounds"
     np.testing.assert_array_equal(np.load(resumed), np.load(whole))
     row = next(csv.DictReader(Path("out/results.csv").read_text().splitlines()))
-    assert (row["status"], "history lacks" in row["reason"]) == ("done", number == signal.SIGKILL)
+    assert row["status"] == "done"
+    losses = (read_run(one.parent).history["loss"] for one in (resumed, whole))
+    assert set(next(losses)) >= set(next(losses))
     assert main(["report", "out"]) == 0
     shutil.rmtree(resumed.parent)
     assert sweep("out") == (0, all_calls)

@@ -75,13 +75,17 @@ class Engine(ABC):
         state = self._start_together(context, files)
         self.checkpoints, self.resumed_from, stored = None, None, None
         self.disk_error: str | None = None
+        self.snapshots, self.events = self._recorders()
         if point is not None and files is not None:
             if point.checkpoints:
                 self.resumed_from, stored = self._read_checkpoint(point, context, state)
                 files.protect(self.resumed_from)
+                rounds = self.resumed_from.rounds  # a rank that is behind has no parameters of the rounds between
+                first_round = max(rounds) if min(rounds) < max(rounds) else 0
+                self.snapshots.resume(files.snapshot_file(session.rank).read(), first_round)
             if point.replaces:
                 self.on_time.from_root(point.remove_replaced)
-            self.checkpoints = self.checkpoint_writer(layout, files, session.prefix)
+            self.checkpoints = self.checkpoint_writer(layout, files, session.prefix, self.snapshots)
         # Connect after everything that may fail: a transport has posted receives, which only its end completes.
         answers.set_turn(False)  # the transports call MPI from now on
         self.rank = rank = self._connect(context, state, self._observers(control))
@@ -143,7 +147,6 @@ class Engine(ABC):
         self.failures = None
         if session.fault_tolerant:
             self.failures = self.failure_handler(self.layout, problem.local, problem.loading.sizes)
-        self.snapshots, self.events = self._recorders()
         self.timeline = TimelineRecorder() if config.record.timeline else None
         conditions = StopConditions(config.stop, control.requests, self.needs.loss)
         own = self.freezer, self.checkpoints, self.failures, self.events, self.timeline, self.snapshots, conditions

@@ -45,15 +45,19 @@ def history(
         The parameters of the last row.
     """
     comm, size = session.comm, session.comm.Get_size()
-    rounds, median_times, newest, counted = _align(comm, snapshots, equal)
+    rounds, median_times, newest, counted, first_rank = _align(comm, snapshots, equal)
     counts, n_counted = counted[comm.Get_rank()], counted.sum(axis=0)
     known = np.array([(losses or {}).get(round_, np.nan) / size for round_ in rounds])
     totals = np.zeros((len(rounds), 6))
     totals[:, 0], totals[:, 4:] = known, np.array(snapshots.costs)[newest]
+    if (own_first := snapshots.rounds[0]) > rounds[0]:  # the earlier costs of this rank are unknown
+        totals[:, 4:] *= np.minimum(np.divide(rounds, own_first), 1.0)[:, None]
     params = [snapshots.params[index] for index in newest]
     if snapshots.keeps_params:
         means = _means(session, params, counts, n_counted)
-    else:  # all ranks have the first and the last parameters
+    else:  # all ranks have the last parameters, and usually the first ones
+        if first_rank is not None:
+            params[0] = broadcast(comm, params[0], first_rank)
         means = ((row, params[row], 0.0) for row in sorted({0, len(rounds) - 1}))
     for row, mean, squares in means:
         loss = local.loss(mean) if recomputes or np.isnan(known[row]) else known[row]
@@ -84,45 +88,53 @@ def history(
 
 def _align(
     comm: PolledComm, snapshots: Snapshots, equal: bool
-) -> tuple[list[int], Array, NDArray[np.intp], NDArray[np.bool_]]:
+) -> tuple[list[int], Array, NDArray[np.intp], NDArray[np.bool_], int | None]:
     """Return the rounds of the history, their times, this rank's snapshot of each, and which ranks count. Collective.
 
     A rank without a snapshot of that round counts with its newest older one, unless that is far behind
     (`goco_mpi.core.attendance`), and with its costs until then. With a method that keeps the parameters of all ranks
     ``equal`` in each round, such a rank was late, and only the parameters of the others count; of exact GOCO, those
     with the smallest estimated error. The time of a row is that at which the median rank reached the round.
+
+    After a crash, some ranks may lack the earlier snapshots, and do not count in those rows. The last value is then a
+    rank that has them.
     """
     size = comm.Get_size()
 
     def gather() -> list[Any]:
         times_s, attendances = np.array(snapshots.times_s), np.array(snapshots.attendances)
         errors = snapshots.errors if equal else {}
-        return comm.allgather((snapshots.rounds, times_s, snapshots.every, attendances, errors))
+        return comm.allgather((snapshots.rounds, times_s, snapshots.every, attendances, snapshots.first_round, errors))
 
     gathered = gather()
     if len(intervals := {every for _, _, every, *_ in gathered}) > 1:
         snapshots.thin(max(intervals))
         gathered = gather()
     of_ranks = [(own, times_s) for own, times_s, *_ in gathered]
-    rounds = sorted(set().union(*(own for own, _ in of_ranks)))
+    first_rounds = [min(first_round, own[-1]) for own, *_, first_round, _ in gathered]
+    first_round = min(first_rounds)
+    rounds = sorted({round_ for own, _ in of_ranks for round_ in own if round_ >= first_round})
+    has_begun = np.less_equal.outer([own[0] for own, _ in of_ranks], rounds)
 
     def newest_of(own: Sequence[int]) -> NDArray[np.intp]:
-        # A rank that resumed in a later round than others has no older snapshot: its first one counts.
         return np.maximum(np.searchsorted(own, rounds, side="right") - 1, 0)
 
     # np.median and np.isin would import numpy.ma, for which all ranks wait on a slow one.
-    reached_s = np.sort([times_s[np.searchsorted(own, rounds, side="left")] for own, times_s in of_ranks], axis=0)
-    median_times = (reached_s[(size - 1) // 2] + reached_s[size // 2]) / 2.0
-    counted = np.full((size, len(rounds)), not equal)
+    reached_s = np.array([times_s[np.searchsorted(own, rounds, side="left")] for own, times_s in of_ranks])
+    reached_s = np.sort(np.where(has_begun, reached_s, np.inf), axis=0)
+    n_begun, rows = has_begun.sum(axis=0), np.arange(len(rounds))
+    median_times = (reached_s[(n_begun - 1) // 2, rows] + reached_s[n_begun // 2, rows]) / 2.0
+    counted = np.full((size, len(rounds)), False) if equal else has_begun.copy()
     for place, (own, _) in enumerate(of_ranks):
-        counted[place, np.searchsorted(rounds, own)] = True
+        counted[place, np.searchsorted(rounds, [round_ for round_ in own if round_ >= first_round])] = True
     errors = np.array([[own.get(round_, np.inf) for round_ in rounds] for *_, own in gathered])
     counted &= ~(errors > np.where(counted, errors, np.inf).min(axis=0))
     if not equal:
-        of_rows = [attendances[newest_of(own)] for own, _, _, attendances, _ in gathered]
-        for row, column in enumerate(np.stack(of_rows, axis=1).tolist()):
-            counted[:, row] = attendance.counted([attendance.Attendance(*one) for one in column])
-    return rounds, median_times, newest_of(snapshots.rounds), counted
+        of_rows = [attendances[newest_of(own)] for own, _, _, attendances, *_ in gathered]
+        for row, (column, begun) in enumerate(zip(np.stack(of_rows, axis=1), has_begun.T, strict=True)):
+            counted[begun, row] = attendance.counted([attendance.Attendance(*one) for one in column[begun].tolist()])
+    first_rank = first_rounds.index(first_round) if max(first_rounds) > first_round else None
+    return rounds, median_times, newest_of(snapshots.rounds), counted, first_rank
 
 
 def _means(

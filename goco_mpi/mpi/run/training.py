@@ -215,7 +215,8 @@ def minimize_problem(
         job_s = time.perf_counter() - began_s
         control.publish(None if outcome is None else dataclasses.replace(outcome, absent=session.absent, job_s=job_s))
         if run.checkpoints is not None and session.root:
-            run.checkpoints.clean_up()  # all ranks have written their parts, and the result is safe
+            # All ranks have written their parts, and the result is safe.
+            run.checkpoints.clean_up(has_history=outcome is not None and not outcome.lost)
 
     with answers.turn(True), session.members.saving(save):
         session.together(conclude)

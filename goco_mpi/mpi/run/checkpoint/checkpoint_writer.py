@@ -18,6 +18,8 @@ from goco_mpi.errors import InputError
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.checkpoint_files import CheckpointFiles
+from goco_mpi.record.recorders import Snapshots
+from goco_mpi.record.snapshot_file import SnapshotFile
 
 DEFAULT_PERIOD_S = 300.0
 REST = 8.0
@@ -77,6 +79,8 @@ class CheckpointWriter(Observer, ABC):
     files : CheckpointFiles
     prefix : str
         Name of this rank, for messages about files that cannot be written.
+    snapshots : Snapshots
+        The new ones are written before each part, so that a complete checkpoint has its history.
 
     Attributes
     ----------
@@ -85,10 +89,12 @@ class CheckpointWriter(Observer, ABC):
         of an error.
     """
 
-    def __init__(self, layout: Layout, files: CheckpointFiles, prefix: str) -> None:
+    def __init__(self, layout: Layout, files: CheckpointFiles, prefix: str, snapshots: Snapshots) -> None:
         self._layout, self._config = layout, periods_of(layout.config)
         self._files = files
         self._prefix = prefix
+        self._snapshots = snapshots
+        self._snapshot_file: SnapshotFile
         self._first_step, self._has_written_final = math.inf, False
         self._spare_after: int | None = None
         self._stride, self._rested_s = 1, 0.0
@@ -98,6 +104,7 @@ class CheckpointWriter(Observer, ABC):
     def start(self, rank: Rounds) -> None:
         """Note the step after which this job begins."""
         self._first_step = rank.counts.rounds
+        self._snapshot_file = self._files.snapshot_file(rank.context.worker)
 
     def save_now(self, rank: Rounds) -> None:
         """Save the present state while the rank waits for a silent one, in a round or after the rounds.
@@ -129,8 +136,13 @@ class CheckpointWriter(Observer, ABC):
                 "--warm-start takes its parameters for a changed model.\n"
             )
 
-    def clean_up(self) -> None:
-        """Remove old checkpoints, and the last ones if the solver has ended. On one rank, after `write_final`."""
+    def clean_up(self, has_history: bool) -> None:
+        """Remove old checkpoints, and the last ones if the solver has ended. On one rank, after `write_final`.
+
+        The snapshots stay unless the record ``has_history`` of all shards.
+        """
+        if has_history:
+            self._files.remove_snapshots()
         if self._spare_after is not None:
             self._files.remove_after(self._spare_after)
         self._files.tidy()
@@ -180,6 +192,17 @@ class CheckpointWriter(Observer, ABC):
         self.n_skipped += not own
         return own
 
+    def _start_writing(self, rank: Rounds, write_part: Callable[[], None]) -> None:
+        """Start a thread that writes the new snapshots, and then a part."""
+        snapshots = self._snapshots.stored(rank.losses)
+
+        def write() -> None:
+            if not self._files.is_displaced():
+                self._snapshot_file.write(list(snapshots))
+            write_part()
+
+        self._start_thread(write)
+
     def _start_thread(self, write: Callable[[], None]) -> None:
         previous = self._thread
 
@@ -191,8 +214,10 @@ class CheckpointWriter(Observer, ABC):
                 write()
             except OSError as error:
                 self.n_failed += 1
+                if is_full := error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
+                    self._snapshot_file.give_up()
                 if self.n_failed == 1:
-                    advice = FREE_SPACE if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG) else CHECK_MOUNT
+                    advice = FREE_SPACE if is_full else CHECK_MOUNT
                     self._print(f"cannot be written: {error.strerror or error}. The run continues without. {advice}")
             self._rested_s = began_s + REST * (time.perf_counter() - began_s)
 

@@ -15,13 +15,15 @@ from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record import checkpoint_files, command, resumable
 from goco_mpi.record.checkpoint_files import (
+    FIRST_JOB,
     CheckpointFiles,
     CompleteCheckpoint,
     OtherRanksError,
+    first_job,
 )
 from goco_mpi.record.claim import Claim
 from goco_mpi.record.data_identity import DataIdentity, identity_in
-from goco_mpi.record.earlier_jobs import FIRST_JOB, first_job, with_histories
+from goco_mpi.record.earlier_jobs import with_histories
 from goco_mpi.record.endings import UNFINISHED
 from goco_mpi.record.outcome import ALL_ROWS, SOLVER_ENDS
 from goco_mpi.record.own_files import in_the_way

@@ -15,6 +15,7 @@ from goco_mpi.core.methods import State
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter, Part
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.record.checkpoint_files import LOOSE, CheckpointFiles
+from goco_mpi.record.recorders import Snapshots
 
 PAUSES_S = (0.0, 0.02, 0.08, 0.3, 0.6)
 """Before the looks for the parts of other ranks. Without a silent neighbour a rank only takes the last look."""
@@ -27,8 +28,8 @@ class VectorCheckpoints(CheckpointWriter):
     own. If parts stay missing, the rank accepts the checkpoint with those of at least half of the ranks.
     """
 
-    def __init__(self, layout: Layout, files: CheckpointFiles, prefix: str) -> None:
-        super().__init__(layout, files, prefix)
+    def __init__(self, layout: Layout, files: CheckpointFiles, prefix: str, snapshots: Snapshots) -> None:
+        super().__init__(layout, files, prefix, snapshots)
         self._next_round = self._next_s = math.inf
         self._start_s = 0.0
         self._written: deque[tuple[int, int]] = deque(maxlen=3)  # the number and the round of each part
@@ -171,7 +172,7 @@ class VectorCheckpoints(CheckpointWriter):
                 self._watcher = threading.Thread(target=watch, name="goco_mpi.checkpoint", daemon=True)
                 self._watcher.start()
 
-        self._start_thread(write)
+        self._start_writing(rank, write)
 
     def _schedule(self, round_: int) -> None:
         """Set the round and the time at which this rank begins the next checkpoint."""

@@ -12,6 +12,7 @@ from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.checkpoint_files import CheckpointFiles
 from goco_mpi.record.outcome import SOLVER_ENDS
+from goco_mpi.record.recorders import Snapshots
 
 MAX_ROUNDS_BEHIND = 10
 """Age of the parameters in a checkpoint by time. Ranks do not agree on a time, so that they join slices by rounds."""
@@ -37,8 +38,8 @@ class SumCheckpoints(CheckpointWriter):
     all ranks leave together. The parts need not be of the same round. The parameters are those of `CheckpointWriter`.
     """
 
-    def __init__(self, layout: Layout, files: CheckpointFiles, prefix: str) -> None:
-        super().__init__(layout, files, prefix)
+    def __init__(self, layout: Layout, files: CheckpointFiles, prefix: str, snapshots: Snapshots) -> None:
+        super().__init__(layout, files, prefix, snapshots)
         self._set_up_s, self._id_at_zero = time.perf_counter(), 0
         self._keepers = layout.piece_holders.holders(0)
         self._due_round: int | None = None  # of the newest checkpoint, until this rank has looked after its solver
@@ -109,7 +110,7 @@ class SumCheckpoints(CheckpointWriter):
             if worker in self._keepers[1:] and not self._stands_in:
                 self._look_for_solver(round_)
 
-        self._start_thread(write)
+        self._start_writing(rank, write)
 
     def _replaces_first(self, rank: Rounds) -> bool:
         return self._misses_solver or self._keepers[0] in rank.exchange.suspects()

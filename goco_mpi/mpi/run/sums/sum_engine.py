@@ -125,6 +125,9 @@ class SumEngine(Engine):
         own = rank.losses, rank.params, rank.path(), tested(rank) if config.refits else None
         losses, params, path, test = broadcast(session.comm, own, best)
         rank.adopt(params)
+        if self.resumed_from is not None:
+            for earlier in session.comm.allgather(self.snapshots.earlier_losses):
+                losses = losses | earlier
         own_pieces = self._own_pieces([end.rank for end in ends])
         if self._take_penalty(path) and own_pieces is not None:
             self._find_nested_columns(own_pieces)
