@@ -19,9 +19,10 @@ from goco_mpi.estimators.same_rows import fingerprint, moments, sketch
 from goco_mpi.linear import checksums
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.paths.division import Division, class_sizes
+from goco_mpi.linear.paths.plan import PathScores
 from goco_mpi.linear.paths.search import PathState
-from goco_mpi.linear.solvers.retired import Retired, start_of_fit
 from goco_mpi.linear.solvers.start import Start
+from goco_mpi.linear.solvers.state import InterimResult
 from goco_mpi.pieces.piece_holders import default_n_pieces
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.fit_directory import FitRecord
@@ -148,10 +149,23 @@ def _joined(parts: list[WeightedRows]) -> WeightedRows:
     return WeightedRows(**{name: joined(*(getattr(part, name) for part in parts)) for name in names})
 
 
+def portable(state: Any) -> dict[str, Any]:
+    """Return the state of a target, or the fields of its model, as plain values."""
+    if isinstance(state, InterimResult):
+        return state.portable()
+    return {**state, "path": None if state["path"] is None else state["path"].portable()}
+
+
+def of_portable(table: dict[str, Any]) -> Any:
+    """Return the state from which a target goes on, given its `portable` one."""
+    if "table" in table:
+        return table | {"path": PathScores.of_portable(table["path"])}
+    zeros = np.zeros_like(table["params"])
+    return (PathState.first(zeros) if "path" in table else Start(zeros)).continued(table)
+
+
 def continued(state: Any, change: Change, data: FitInput) -> Any:
     """Return the state from which a target goes on. After a change, a solver keeps only its parameters. Collective."""
-    if isinstance(state, Retired):
-        return start_of_fit(state)
     if change == Change.NONE or (change == Change.PIECES and isinstance(state, dict)):
         return state
     if isinstance(state, PathState):
@@ -166,7 +180,7 @@ def continued(state: Any, change: Change, data: FitInput) -> Any:
 
 def _continued_path(state: PathState, change: Change, data: FitInput) -> PathState:
     """Return a path with the same folds for the present pieces, or a new one if the rows of its folds are unknown."""
-    division, n_pieces = state.division or Division(state.ends), data.ranks.holders.n_pieces
+    division, n_pieces = state.division or Division(()), data.ranks.holders.n_pieces
     if change == Change.ORDER and division.cuts is None and not state.has_chosen:
         if data.ranks.root:
             notify("the path begins again, as the rows have another order than in its checkpoint, and so other folds.")

@@ -22,7 +22,7 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.fit_input import FitInput, settings_of
 from goco_mpi.estimators.fit_progress import FitProgress, FitState
-from goco_mpi.estimators.fit_resume import Change, RowsOfFit, continued
+from goco_mpi.estimators.fit_resume import Change, RowsOfFit, continued, of_portable, portable
 from goco_mpi.linear.objectives import LinearLoss
 from goco_mpi.linear.paths.plan import PathPlan
 from goco_mpi.linear.preparation import Preparation
@@ -118,7 +118,11 @@ class FitRun(FitProgress):
 
         def on_root() -> tuple[FitRecord, Any, int]:
             record, saved, checksum = fit_directory.begin(self._out, now, earlier, claim.token, claim.check)
-            self.states, self.history = saved[:2] if saved else ({}, [])
+            if saved is not None:
+                tables = saved.pop("targets")
+                self.states = saved.get("states") or {target: of_portable(one) for target, one in tables.items()}
+                self.history = saved["history"]
+                saved = self.states, self.history, saved["wall_s"]
             describe_job(first_rounds=[self.n_iterations] * now.n_ranks)
             return record, saved, checksum
 
@@ -229,7 +233,7 @@ class FitRun(FitProgress):
         stage = (*record.stage, 1, len(record.absent), len(record.ranks))
         if (old := self._earlier) and old.ranks and (len(old.history), old.warnings) == (len(self.history), warnings):
             record = old  # a fit that had ended before keeps its account of the work
-        state = flatten((self.states, self.history, record.wall_s))
+        state = self._flattened(record)
 
         def write(path: Path, check: Check) -> None:
             path.mkdir(parents=True, exist_ok=True)
@@ -250,7 +254,7 @@ class FitRun(FitProgress):
         record, self._due_s = self._present_record(), math.inf
         passes = [int(state.n_passes) for state in self.states.values() if not isinstance(state, dict)]
         record = replace(record, stage=(*record.stage, 0, len(self.states) - len(passes), sum(passes)))
-        state, check = flatten((self.states, self.history, record.wall_s)), self._directory.claim.check
+        state, check = self._flattened(record), self._directory.claim.check
 
         def write() -> None:
             with self._surviving_failure("A checkpoint"), contextlib.suppress(ArgumentError):
@@ -264,6 +268,11 @@ class FitRun(FitProgress):
 
         self._writer = threading.Thread(target=write, name="goco_mpi.checkpoint")
         self._writer.start()
+
+    def _flattened(self, record: FitRecord) -> tuple[str, dict[str, Any]]:
+        """Return a copy of the state for a checkpoint. Other versions of goco cannot read its ``states``."""
+        targets = {target: portable(state) for target, state in self.states.items()}
+        return flatten({"states": self.states, "targets": targets, "history": self.history, "wall_s": record.wall_s})
 
     def _present_record(self) -> FitRecord:
         path = None if self.path is None else self.path.summary(self.scores)

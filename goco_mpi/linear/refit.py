@@ -76,8 +76,6 @@ class HeldOutTest:
         The part of the whole weight that is trained on.
     traces : ndarray of shape (n_classes,) or None
         Above 0 for a class that only test rows have: the part of each row that is trained on. See `TRACE`.
-    has_own_scales : bool
-        Whether the penalty of the scored fit has `Preparation.scored_scales`. A run of 0.5.0 goes on without them.
     """
 
     ends: tuple[int, ...]
@@ -86,7 +84,6 @@ class HeldOutTest:
     seed: int
     share: float = 1.0
     traces: Array | None = None
-    has_own_scales: bool = False
 
     def trained(self, problem: Problem, piece: int) -> NDArray[Any]:
         """Return the part of each row of a piece that is not in the test."""
@@ -111,7 +108,7 @@ class HeldOutTest:
 
     def scales(self, problem: Problem) -> Array | None:
         """Return the factors on the parameters in the penalty of the scored fit."""
-        if not self.has_own_scales or problem.preparation is None or (own := problem.preparation.scored_scales) is None:
+        if problem.preparation is None or (own := problem.preparation.scored_scales) is None:
             return None
         objective = problem.objective
         return objective.per_parameter(np.pad(own, (0, objective.n_features - len(own)), constant_values=1.0))
@@ -169,6 +166,31 @@ class RefitState(WithFit):
     def params(self) -> Array:
         """See `InterimResult`."""
         return self.fit.params() if self.scored_params is None else self.scored_params
+
+    def portable(self) -> dict[str, Any]:
+        """See `InterimResult`. The test cannot be repeated, as the last fit has seen its rows."""
+        if self.test is None:
+            return self.fit.portable()
+        test = {
+            "scores": vars(self.test),
+            "training_loss": self.training_loss,
+            "scored_params": self.scored_params,
+            "weights_are_counts": cast("HeldOutTest", self.held_out).counts,
+        }
+        return self.fit.portable() | {"test": test, "path": None if self.chosen is None else self.chosen.portable()}
+
+    def continued(self, portable: dict[str, Any]) -> RefitState:
+        """See `InterimResult`."""
+        if (test := portable.get("test")) is None:
+            return super().continued(portable)
+        return RefitState(
+            fit=Start(portable["params"], n_passes=portable["n_passes"]),
+            held_out=HeldOutTest((), test["weights_are_counts"], 0.0, 0),  # the last fit divides no rows
+            test=ModelScores(**test["scores"]),
+            training_loss=test["training_loss"],
+            chosen=PathScores.of_portable(portable["path"]),
+            scored_params=test["scored_params"],
+        )
 
     def loss(self) -> float | None:
         """See `InterimResult`. Only the last fit knows the loss of all rows."""
@@ -237,7 +259,7 @@ def _begun(problem: Problem, refit: RefitPlan, plan: PathPlan | None, state: Ref
     share = float((trained + traces * whole).sum())
     if isinstance(fit, PathState) and plan is not None and plan.is_short:
         fit = replace(fit, columns=(yield from measure_columns(penalised)))
-    held_out = replace(held_out, share=share, traces=traces if traces.any() else None, has_own_scales=True)
+    held_out = replace(held_out, share=share, traces=traces if traces.any() else None)
     return replace(state, fit=fit, held_out=held_out, is_rough=_may_be_rough(problem, fit, int(ends[-1])))
 
 

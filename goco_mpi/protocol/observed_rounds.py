@@ -245,19 +245,22 @@ class Rounds(ABC):
         after_sending : bool
             Whether the message of this step has been sent. The resumed run repeats the first half of the round.
         """
+        counts = dataclasses.replace(self.counts, wall_s=self.elapsed_at(self.clock()))
         return {
             "round": self.round,
             "params": self.params,
-            "counts": dataclasses.replace(self.counts, wall_s=self.elapsed_at(self.clock())),
+            "counts": counts,
+            "costs": vars(counts) | vars(self.gradient_counts) | vars(self.exchange.counts()),
             "set_up_bytes": self.set_up_bytes,
             "observers": {type(observer).__name__: observer.state_dict() for observer in self._observers},
         }
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Restore what `state_dict` returned, before `run`."""
-        self.round, self.counts, self.set_up_bytes = state["round"], state["counts"], state.get("set_up_bytes", 0)
+        self.round, self.counts, self.set_up_bytes = state["round"], state["counts"], state["set_up_bytes"]
         for observer in self._observers:
-            observer.load_state_dict(state["observers"].get(type(observer).__name__, {}))
+            if (stored := state["observers"].get(type(observer).__name__)) is not None:
+                observer.load_state_dict(stored)
 
     def _method_counts(self) -> dict[str, int]:
         return {}

@@ -165,6 +165,7 @@ class RankRounds(Rounds):
         state = super().state_dict()
         state["counts"].rounds += after_sending and self.worker.method.exchange == "gossip"
         return state | {
+            "result": self.result,
             "attendance": tuple(self.attendance),
             "tally": None if self.tally is None else self.tally.state_dict(),
             "state": self._state,
@@ -179,11 +180,12 @@ class RankRounds(Rounds):
         self._state = self.worker.method.resumed(state["state"], self.worker.context)
         self.round -= self.worker.method.repeated_rounds(state["state"])
         if self._comeback is not None:
-            self._comeback.attendance = Attendance.stored(state.get("attendance", [self.round]))
+            self._comeback.attendance = Attendance.stored(state["attendance"])
         if self.tally is not None:
-            self.tally.load_state_dict(state.get("tally"), self.round)
+            self.tally.load_state_dict(state["tally"], self.round)
         self.worker.gradients.load_state_dict(state["gradients"])
-        self.worker.deadline.restore(state["deadline"])
+        if state["deadline"] is not None:
+            self.worker.deadline.restore(state["deadline"])
         self.exchange.load_state_dict(self.exchange.state_dict() | state["exchange"])  # it may only have the counts
         self._counted = state["exchange"].get("counted", self._counted)
 

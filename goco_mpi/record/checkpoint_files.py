@@ -8,6 +8,9 @@ A checkpoint is a directory with one file per rank. All checkpoints are beside t
 ``DIR.checkpoints/rank00003.snapshots``                its history so far (`goco_mpi.record.snapshot_file`)
 =====================================================  ==============================================================
 
+A state has a *portable* part, whose keys and plain values every version reads, and a *private* one with objects. Only
+the version that wrote it reads that. Others begin the method again (`goco_mpi.record.missing_parts.of_portable`).
+
 With exact sums only one of the files has the parameters and the state of the solver, which are the same on all ranks.
 
 Each rank writes its own file without waiting for the others. The last one also writes ``complete.json``. A rank may
@@ -25,7 +28,7 @@ import math
 import os
 import re
 import reprlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -34,6 +37,7 @@ import numpy as np
 from msgspec import json
 from numpy.typing import NDArray
 
+import goco_mpi
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.schema import NODE_KEYS, RunConfig, to_dict
 from goco_mpi.core import attendance
@@ -45,7 +49,10 @@ from goco_mpi.record.claim import Claim
 from goco_mpi.record.data_identity import DataIdentity
 from goco_mpi.record.snapshot_file import SnapshotFile, remove_snapshots
 
-SCHEMA_VERSION = 2
+SCHEMA_VERSION = 3
+READABLE_VERSIONS = (2, SCHEMA_VERSION)
+VERSION = "version"
+"""A key of ``complete.json``: the version of goco that has written the checkpoint."""
 BY_DEVIATION = "by_deviation"
 """A key of ``complete.json``. A run without it has divided all sparse features by their root mean square."""
 MAY_LACK_RANKS = "may_lack_ranks"
@@ -181,6 +188,7 @@ class CheckpointFiles:
         self.directory = directory
         self._document = {
             "schema_version": SCHEMA_VERSION,
+            VERSION: goco_mpi.__version__,
             "n_ranks": n_ranks,
             "metadata": dict(metadata),
             "config": to_dict(config),
@@ -408,7 +416,7 @@ def complete_checkpoints(directory: Path) -> list[CompleteCheckpoint]:
     """
     found = _newest_first(checkpoint_paths(directory))
     for one in found:
-        if (version := one.document.get("schema_version")) not in (None, SCHEMA_VERSION):
+        if (version := one.document.get("schema_version")) not in (None, *READABLE_VERSIONS):
             raise InputError(
                 f"{str(one.path)!r} has schema version {version}, but this version of goco reads {SCHEMA_VERSION}. "
                 "Resume with the version of goco that wrote it, or start a new run from its parameters with "
@@ -439,7 +447,7 @@ def _marked(path: Path) -> CompleteCheckpoint | None:
     match content:
         case {"config": dict(), "rounds": [*rounds]} if all(isinstance(round_, int) for round_ in rounds):
             document = content
-        case {"schema_version": version} if version != SCHEMA_VERSION:
+        case {"schema_version": version} if version not in READABLE_VERSIONS:
             document = {"schema_version": version}
         case _:
             document = {}  # it counts as damaged
@@ -530,7 +538,7 @@ def check_same_experiment(
 
 
 def read_rank(path: Path, rank: int, like: object = None, job: str | None = None) -> dict[str, Any]:
-    """Read the state of one rank from a checkpoint, or from a copy of one.
+    """Read the state of one rank from a checkpoint, or from a copy of one. Of another version, only the portable part.
 
     Parameters
     ----------
@@ -547,21 +555,39 @@ def read_rank(path: Path, rank: int, like: object = None, job: str | None = None
     DamagedError
         If the file is missing or damaged.
     """
-    from goco_mpi.record.flatten import restore  # only when a run is resumed
+    from goco_mpi.record import flatten  # only when a run is resumed
 
-    file = path / _file(rank)
-    content = _read(file)
-    try:
-        text = content.pop(_STATE).tobytes().decode()
-        header = json.decode(content.pop(_HEADER).tobytes())
+    with _opened(path / _file(rank)) as (header, text, arrays):
         if job is not None and header.get("job") != job:
             raise ValueError("another job has written it")
-        state = restore(text, {name.removeprefix("array"): array for name, array in content.items()}, like)
-        if not isinstance(state, dict):
+        if not is_of_this_version(header):
+            return _portable_part(header, text, arrays)
+        if not isinstance(state := flatten.restore(text, arrays, like), dict):
             raise ValueError("it contains no state")
-    except (ValueError, KeyError) as error:
+        return state
+
+
+def is_of_this_version(document: Mapping[str, Any]) -> bool:
+    """Return whether the running version of goco has written a checkpoint, so that it can read the private part."""
+    return bool(document.get(VERSION) == goco_mpi.__version__)
+
+
+@contextlib.contextmanager
+def _opened(file: Path) -> Iterator[tuple[dict[str, Any], str, dict[str, NDArray[Any]]]]:
+    """Yield the header of a rank's file, and its flattened state. An error in their use counts as damage."""
+    content = _read(file)
+    try:
+        header, text = json.decode(content.pop(_HEADER).tobytes()), content.pop(_STATE).tobytes().decode()
+        yield header, text, {name.removeprefix("array"): array for name, array in content.items()}
+    except (ValueError, LookupError, TypeError, AttributeError) as error:
         raise DamagedError(f"{str(file)!r} is damaged: {error}") from None
-    return state
+
+
+def _portable_part(header: Mapping[str, Any], text: str, arrays: Mapping[str, NDArray[Any]]) -> dict[str, Any]:
+    from goco_mpi.record.flatten import portable_part
+    from goco_mpi.upgrade import checkpoints
+
+    return portable_part(text, arrays) if VERSION in header else checkpoints.of_rank(text, arrays)
 
 
 def in_mean(rounds: Sequence[int], ages: Sequence[attendance.Attendance]) -> NDArray[np.bool_]:
@@ -576,15 +602,9 @@ def solver_round(stored: Mapping[str, Any]) -> int:
 
 def read_params(path: Path, rank: int) -> tuple[NDArray[np.float64], attendance.Attendance]:
     """Read the parameters and their age from a rank's file. This works also for a method that is not installed."""
-    from json import loads  # unlike msgspec, it reads the infinite deadlines that `flatten` writes
-
-    content = _read(file := path / _file(rank))
-    try:
-        items = dict(loads(content[_STATE].tobytes())["dict"])
-        params = np.asarray(content["array" + items["params"]["array"]], dtype=np.float64)
-        return params, attendance.Attendance.stored(items.get("attendance", {}).get("tuple", ()))
-    except (ValueError, KeyError, TypeError) as error:
-        raise DamagedError(f"{str(file)!r} is damaged: {error}") from None
+    with _opened(path / _file(rank)) as content:
+        part = _portable_part(*content)
+        return np.asarray(part["params"], dtype=np.float64), attendance.Attendance.stored(part.get("attendance", ()))
 
 
 def _read(file: Path, names: Sequence[str] = ()) -> dict[str, NDArray[Any]]:

@@ -29,11 +29,12 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+import goco_mpi
 from goco_mpi.config.switches import BY_ALL_ROWS, BY_FIRST_ROWS, TABLE_RULES
 from goco_mpi.errors import DISK_FAULTS, ArgumentError, InputError
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record.atomic_files import atomic_file, cancel_files, is_plain_file, refresh, write_trial
-from goco_mpi.record.flatten import restore
+from goco_mpi.record.flatten import portable_part, restore
 from goco_mpi.record.own_files import check_kind, in_the_way, without_marker
 from goco_mpi.record.run_listing import PREPARATION, PREPARATION_ARRAYS, has_only_arrays
 
@@ -233,7 +234,7 @@ def begin(
         raise _unusable(out, error) from None
     try:
         arrays = _read_arrays(out / CHECKPOINT)
-        state = restore(arrays["state"].tobytes().decode(), arrays)
+        state = _state_of(arrays)
     except Exception as error:  # numpy raises many types of errors for a damaged archive
         if isinstance(error, OSError) and error.errno in (errno.EACCES, *DISK_FAULTS):
             raise ArgumentError(f"{str(out / CHECKPOINT)!r} cannot be read: {error.strerror}.") from None
@@ -241,6 +242,16 @@ def begin(
         raise ArgumentError(f"{str(out / CHECKPOINT)!r} is damaged. Delete it to fit from the start.{model}") from None
     start = 1 + int(max((0,), earlier.stage, tuple(arrays.get("stage", ())))[0])
     return replace(record, token=earlier.token, stage=(start,)), state, int(arrays.get("checksum", earlier.checksum))
+
+
+def _state_of(arrays: dict[str, NDArray[Any]]) -> Any:
+    """Return the state in a checkpoint, or its portable part if another version of goco has written it."""
+    text = arrays["state"].tobytes().decode()
+    if "version" not in arrays:
+        from goco_mpi.upgrade import checkpoints
+
+        return checkpoints.of_fit(text, arrays)
+    return restore(text, arrays) if arrays["version"] == goco_mpi.__version__ else portable_part(text, arrays)
 
 
 def _unusable(out: Path, error: OSError) -> ArgumentError:
@@ -304,6 +315,7 @@ def write(
 
     files: dict[str, dict[str, Any]] = {CHECKPOINT: {"state": np.frombuffer(state[0].encode(), np.uint8), **state[1]}}
     files[CHECKPOINT] |= {"stage": record.stage, "checksum": record.checksum}  # the record may not follow
+    files[CHECKPOINT]["version"] = goco_mpi.__version__
     if model is not None:
         _check_own_files(out)
         files[MODEL] = {"table": model[0]}

@@ -4,6 +4,8 @@ A state consists of objects of the folders that have no input or output, contain
 else is refused, when writing and when reading. Restoring an object sets its attributes and runs none of its code, so
 that a forged checkpoint cannot run a program. An object or array that is referenced twice is restored as one object; a
 container is copied for each reference.
+
+Only the version of goco that has written a state restores its objects. Other versions read the `portable_part`.
 """
 
 import importlib
@@ -15,36 +17,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.moved_modules import present_name
-
 NOT_SAVED = ("WorkerContext", "Codec", "Computation", "HeldShares")
 """Classes of constant objects that follow from the experiment: `restore` takes one of each from a new state.
 
 They are given by name, so that ranks import the codecs only if their method uses them."""
 _PACKAGES = ("goco_mpi.core.", "goco_mpi.linear.", "goco_mpi.pieces.", "goco_mpi.protocol.")
-_RETIRED = (
-    "methods.lbfgs:LbfgsState",
-    "methods.lbfgs:SolverState",
-    "solvers.columns:ColumnSums",
-    "solvers.curvature_check:CurvatureCheck",
-    "solvers.hessian_sums:HessianSums",
-    "solvers.l1_solver:L1Solver",
-    "solvers.plain_lbfgs:PlainLbfgs",
-    "solvers.preconditioned_lbfgs:PreconditionedLbfgs",
-    "solvers.solver:Progress",
-)
-_RENAMED = {
-    f"goco_mpi.core.{old}": f"goco_mpi.core.{new}"
-    for old, new in {
-        "methods.lbfgs_solver:SolverState": "methods.allreduce:TrialState",
-        "preconditioning.recent_params:RecentParamsState": "methods.preconditioned:RecentParamsState",
-        "solvers.solver:Start": "solvers.start:Start",
-        "methods.allreduce_lbfgs:TrialState": "methods.allreduce:TrialState",
-        "solvers.columns:Columns": "problem:Columns",
-        **dict.fromkeys(_RETIRED, "solvers.retired:Retired"),
-    }.items()
-}
-"""The present classes for those that the checkpoints of earlier releases refer to."""
 _PLAIN = (bool, int, float, str, type(None))
 _CONTAINERS: dict[type, str] = {list: "list", tuple: "tuple", deque: "deque"}
 
@@ -89,6 +66,25 @@ def restore(text: str, arrays: Mapping[str, NDArray[Any]], like: object = None) 
         return _Decoder(arrays, {_kind(found): found for found in _not_saved(like, set())}).value(json.loads(text))
     except (KeyError, TypeError, AttributeError, ImportError, IndexError) as error:
         raise ValueError(f"this version of goco_mpi cannot read the state ({error})") from None
+
+
+def portable_part(text: str, arrays: Mapping[str, NDArray[Any]]) -> dict[str, Any]:
+    """Restore those entries of a flattened dict that have no objects.
+
+    Examples
+    --------
+    >>> from goco_mpi.protocol.counters import RunCounts
+    >>> portable_part(*flatten({"round": 3, "counts": [RunCounts()]}))
+    {'round': 3}
+    """
+    decoder = _Decoder(arrays, {})
+    return {key: decoder.value(node) for key, node in json.loads(text)["dict"] if not _has_objects(node)}
+
+
+def _has_objects(node: Any) -> bool:
+    if isinstance(node, dict):
+        return not node.keys().isdisjoint(("object", "reference", "not_saved")) or _has_objects(list(node.values()))
+    return isinstance(node, list) and any(map(_has_objects, node))
 
 
 def _kind(value: object) -> str:
@@ -188,8 +184,6 @@ class _Decoder:
                 return tuple(self.value(item) for item in content)
             case "deque":
                 return deque((self.value(item) for item in content), node["maxlen"])
-            case "not_saved" if "Computation" in self._not_saved:
-                return None  # in earlier releases, the state of lbfgs had its context or its computation
             case "not_saved":
                 return self._not_saved[content]
             case "reference":
@@ -204,8 +198,7 @@ class _Decoder:
 
 def _class(name: str) -> type[Any]:
     """Return a class of the packages that may be saved, by its name ``module:qualname``."""
-    module, _, qualname = _RENAMED.get(name, name).partition(":")
-    module = present_name(module)
+    module, _, qualname = name.partition(":")
     found = getattr(importlib.import_module(module), qualname) if module.startswith(_PACKAGES) else None
     if not isinstance(found, type) or found.__module__ != module:
         raise ValueError(f"the state has an object of {name!r}, which may not be in a checkpoint")

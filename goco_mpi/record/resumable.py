@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from goco_mpi.core import attendance
 from goco_mpi.errors import InputError
 from goco_mpi.record import checkpoint_files
-from goco_mpi.record.checkpoint_files import MAY_LACK_RANKS, SCHEMA_VERSION, CompleteCheckpoint, DamagedError
+from goco_mpi.record.checkpoint_files import MAY_LACK_RANKS, READABLE_VERSIONS, CompleteCheckpoint, DamagedError
 
 _Part = tuple[int, NDArray[np.float64], attendance.Attendance]
 
@@ -64,7 +64,7 @@ def _rebuilt(path: Path) -> CompleteCheckpoint | None:
         for rank in checkpoint_files.ranks_in(path):
             with contextlib.suppress(DamagedError):
                 headers.append(checkpoint_files.read_header(path, rank))
-    with_state = [one for one in headers if one.get("schema_version") == SCHEMA_VERSION and one["round"] is not None]
+    with_state = [one for one in headers if one.get("schema_version") in READABLE_VERSIONS and one["round"] is not None]
     if not with_state:
         return None
     newest = max(with_state, key=lambda one: one["round"])

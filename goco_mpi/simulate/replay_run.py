@@ -256,7 +256,7 @@ def _parameters(
                 stored = (_part(run, rank, solver) for rank in _stored_ranks(run))
                 if "state" not in (newest := max(stored, key=solver_round, default={})):
                     raise InputError(f"{str(run.path / START)!r} is damaged: no file has the state of the solver.")
-                resume(solver, newest["state"])
+                resume(solver, newest)
             return replay_sums(solver, contexts, events, disturbed, int(run.history["round"][-1]), n_further)
 
         return replayed(disturbed=False), replayed(disturbed=True)

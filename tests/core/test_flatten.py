@@ -121,7 +121,7 @@ def test_the_default_method_continues_from_its_restored_state(half: int) -> None
             one.end_round(network.places[0].holders.total(one.term))
 
     go(run, 0, half)
-    stored = through_a_file(RoundState(run.params, run.solver, run.n_repeated))
+    stored = through_a_file({"state": RoundState(run.params, run.solver, run.n_repeated)})
     go(run, half, 2 * HALF)
     go(resumed, half - resume(resumed, stored), 2 * HALF)
     np.testing.assert_array_equal(resumed.params, run.params)

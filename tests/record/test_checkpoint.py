@@ -233,7 +233,7 @@ def test_other_number_of_ranks_or_schema_is_refused(tmp_path: Path) -> None:
         checkpoint_files.check_same_run(found, CONFIG, 4)
     document = {**found.document, "schema_version": 99}
     (found.path / "complete.json").write_text(json.dumps(document))
-    with pytest.raises(InputError, match="schema version 99, but this version of goco reads 2"):
+    with pytest.raises(InputError, match="schema version 99, but this version of goco reads 3"):
         checkpoint_files.complete_checkpoints(tmp_path)
 
 

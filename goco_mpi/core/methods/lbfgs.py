@@ -1,6 +1,6 @@
 """The default method: each round is one sum of a solver of `goco_mpi.linear.solvers`, which waits for no slow rank."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, cast
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 SOLVER_VERSION = 6
 """Recorded with each run. It rises when the solver takes other steps, as older runs then cannot be replayed."""
 STATE_VERSION = 6
-"""Recorded, too. It rises when checkpoints store other fields; see `goco_mpi.linear.solvers.retired`."""
+"""Recorded, too. It rises when checkpoints store other fields."""
 
 
 class LbfgsOptions(MethodOptions, frozen=True):
@@ -43,15 +43,14 @@ class RoundState(State):
     n_repeated: int
 
 
-def resume(run: SolverRun, stored: Any) -> int:
-    """Start a run at the iteration in which any release made a checkpoint; return how many rounds it repeats."""
-    from goco_mpi.linear.solvers.retired import start_of_run
-
-    solver, n_repeated = (
-        (stored.solver, stored.n_repeated) if isinstance(stored, RoundState) else (start_of_run(stored), 0)
-    )
-    run.start_at(solver)
-    return n_repeated
+def resume(run: SolverRun, stored: Mapping[str, Any]) -> int:
+    """Start a new run at the iteration of a checkpoint; return how many rounds it repeats."""
+    state: RoundState | None = stored["state"]
+    if state is None:
+        run.start_at(run.solver.continued(stored["solver"]))
+        return 0
+    run.start_at(state.solver)
+    return state.n_repeated
 
 
 class Lbfgs(Method[Any]):

@@ -7,7 +7,7 @@ path may begin again with another range.
 """
 
 from dataclasses import dataclass, replace
-from typing import cast
+from typing import Any, cast
 
 import numpy as np
 
@@ -39,8 +39,6 @@ class PathState(InterimResult):
     first_params : ndarray of shape (n_params,)
     solver : SolverState
         The fit in progress.
-    ends : tuple of int
-        `Division.ends`, in a state of version 0.2.0.
     division : Division or None
     scores : PathScores or None
         None before the first sums.
@@ -58,7 +56,6 @@ class PathState(InterimResult):
 
     first_params: Array
     solver: SolverState
-    ends: tuple[int, ...] = ()
     division: Division | None = None
     scores: PathScores | None = None
     previous: Array | None = None
@@ -85,6 +82,20 @@ class PathState(InterimResult):
     def params(self) -> Array:
         """See `InterimResult`."""
         return self.solver.params() if self.has_chosen else self.first_params
+
+    def portable(self) -> dict[str, Any]:
+        """See `InterimResult`. The scores only count once the penalty is chosen."""
+        path = cast("PathScores", self.scores).portable() if self.has_chosen else None
+        return self.solver.portable() | {"path": path}
+
+    def continued(self, portable: dict[str, Any]) -> PathState:
+        """Return the state of the last fit. A search that has not chosen begins again."""
+        scores = PathScores.of_portable(portable["path"])
+        if scores is None or not scores.is_complete:
+            return self
+        solver = self.solver.continued(portable)
+        n_passes = solver.n_passes + sum(fit.n_passes for fit in scores.fits)
+        return replace(self, first_params=solver.params(), solver=solver, scores=scores, n_passes=n_passes)
 
     def loss(self) -> float | None:
         """See `InterimResult`."""
@@ -130,7 +141,7 @@ def choose_penalty(
     if state.scores is None:
         state = yield from _begun(problem, plan, state)
         yield Reached(watch.observe(state))
-    scores, division = cast("PathScores", state.scores), state.division or Division(state.ends)
+    scores, division = cast("PathScores", state.scores), cast("Division", state.division)
     on_folds, zeros = replace(watch, observe=observe), np.zeros_like(state.first_params)
 
     def penalised(rows: Problem, number: int) -> Problem:

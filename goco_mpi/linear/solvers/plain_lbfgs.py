@@ -2,6 +2,7 @@
 
 import math
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
@@ -63,6 +64,10 @@ class PlainLbfgsState(SolverState):
     def params(self) -> Array:
         """See `SolverState`."""
         return self.search.point
+
+    def portable(self) -> dict[str, Any]:
+        """See `SolverState`."""
+        return super().portable() | {"first_norm": self.first_norm}
 
     def loss(self) -> float | None:
         """See `SolverState`."""

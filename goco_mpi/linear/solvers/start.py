@@ -1,7 +1,7 @@
 """The state before the first sum, which chooses the solver."""
 
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -58,6 +58,10 @@ class Start(SolverState):
     def params(self) -> Array:
         """See `SolverState`."""
         return self.first_params
+
+    def portable(self) -> dict[str, Any]:
+        """See `SolverState`."""
+        return super().portable() | {"first_norm": self.first_norm}
 
     def loss(self) -> float | None:
         """See `SolverState`."""

@@ -91,6 +91,14 @@ class InterimResult(ABC):
     def params(self) -> Array:
         """Return the best parameters so far."""
 
+    def portable(self) -> dict[str, Any]:
+        """Return the plain values from which any version of goco can go on. Their keys are a stored format."""
+        return {"params": self.params(), "n_passes": self.n_passes}
+
+    @abstractmethod
+    def continued(self, portable: dict[str, Any]) -> InterimResult:
+        """Return the state in which an algorithm with this first state goes on from a `portable` one."""
+
     def loss(self) -> float | None:
         """Return F at `params`; None before it has been computed on all rows."""
         return None
@@ -129,6 +137,14 @@ class WithFit(InterimResult):
         """See `InterimResult`."""
         return self.fit.params()
 
+    def portable(self) -> dict[str, Any]:
+        """See `InterimResult`."""
+        return self.fit.portable()
+
+    def continued(self, portable: dict[str, Any]) -> Self:
+        """See `InterimResult`."""
+        return self.with_fit(self.fit.continued(portable))
+
     def loss(self) -> float | None:
         """See `InterimResult`."""
         return self.fit.loss()
@@ -166,6 +182,12 @@ class SolverState(InterimResult):
         ArgumentError
             If no model can be fitted to the data.
         """
+
+    def continued(self, portable: dict[str, Any]) -> SolverState:
+        """Return a new solver that starts at the parameters."""
+        from goco_mpi.linear.solvers.start import Start  # it imports this module
+
+        return Start(portable["params"], n_passes=portable["n_passes"], first_norm=portable.get("first_norm", 0.0))
 
     def for_restart(self) -> SolverState:
         """See `InterimResult`."""

@@ -192,7 +192,7 @@ class SumRounds(Rounds):
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """See `Rounds`."""
         super().load_state_dict(state)
-        self.round -= resume(self.computation, state["state"])
+        self.round -= resume(self.computation, state)
         vars(self.gradient_counts).update(vars(GradientCounts(*state["gradients"]["counts"])))
         self.rules.sums.counts = state["exchange"]["counts"]
 

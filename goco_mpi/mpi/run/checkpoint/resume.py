@@ -246,6 +246,8 @@ def print_beginning(out: Path, config: RunConfig, point: ResumePoint) -> None:
     if point.checkpoints:
         newest = point.checkpoints[0]
         notify(f"the run continues from round {min(newest.rounds)}, with the checkpoint {newest.path}")
+        if not checkpoint_files.is_of_this_version(newest.document):
+            notify("that checkpoint is of another version of goco, so the method begins again at its parameters")
         if point.data is None and config.data.source not in NO_PATHS:
             notify("that checkpoint is of an older goco. It cannot show whether the data are still the same")
         if min(newest.rounds) >= config.rounds:

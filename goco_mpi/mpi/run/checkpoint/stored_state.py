@@ -9,8 +9,15 @@ from goco_mpi.errors import InputError, shell_word
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint, notify
 from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.ranks import Ranks
-from goco_mpi.record.checkpoint_files import LOOSE, UNUSED_RANKS, CompleteCheckpoint, DamagedError, read_rank
-from goco_mpi.record.missing_parts import Stored
+from goco_mpi.record.checkpoint_files import (
+    LOOSE,
+    UNUSED_RANKS,
+    CompleteCheckpoint,
+    DamagedError,
+    is_of_this_version,
+    read_rank,
+)
+from goco_mpi.record.missing_parts import Stored, of_portable
 
 
 class PartSummary(NamedTuple):
@@ -100,7 +107,8 @@ def unreadable(point: ResumePoint, problem: str) -> InputError:
 
 def read_part(checkpoint: CompleteCheckpoint, rank: int, like: State) -> Stored:
     """Return the content of a rank's file."""
-    return read_rank(checkpoint.path, rank, like, checkpoint.document.get("job"))
+    part = read_rank(checkpoint.path, rank, like, checkpoint.document.get("job"))
+    return part if is_of_this_version(checkpoint.document) else of_portable(part)
 
 
 def _other_data(checkpoint: CompleteCheckpoint, before: int, now: int) -> InputError:

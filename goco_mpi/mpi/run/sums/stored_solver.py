@@ -25,7 +25,7 @@ def read_solver(
         )
     common = on_time.broadcast(max(stored.values(), key=solver_round, default={}), found[readable.newest].reader)
     own = stored.get(session.rank) or _older_part(point, session.rank, like) or without_counts(common)
-    own = own | {name: common[name] for name in ("round", "params", "state")}
+    own = own | {name: common[name] for name in ("round", "params", "state", "solver")}
     return readable.resumed_in([common["round"]] * session.size), own
 
 

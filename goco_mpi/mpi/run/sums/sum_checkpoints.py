@@ -96,7 +96,10 @@ class SumCheckpoints(CheckpointWriter):
         own = {name: value for name, value in state.items() if name not in ("params", "state")}
         if (counts := self._copy(rank, own)) is None:
             return
-        whole = None if needed_round is None else self._copy(rank, state | cast("SumRounds", rank).common_state())
+        whole = None
+        if needed_round is not None:
+            sums = cast("SumRounds", rank)
+            whole = self._copy(rank, state | sums.common_state() | {"solver": sums.computation.solver.portable()})
 
         def write() -> None:
             self._stands_in = False
