@@ -12,6 +12,7 @@ import os
 import posixpath
 import re
 import types
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -139,21 +140,37 @@ def keys_page() -> str:
         "All keys with their types, defaults and units. The file is TOML. `--set KEY=VALUE` changes a key from the",
         "command line. Leave a key out to have its default. Wrong values are refused before the first round.",
     ]
-    kinds = method_kinds()
+    kinds, shared = method_kinds(), shared_options()
     for name, purpose, rows in sections():
-        title = f"### `{name}`" if name in kinds else f"## `[{name}]`" if name else "## Top level"
         if name == kinds[0]:
             lines += ["", "## The options of the methods", "", "Each method has its own options in `[method]`."]
+            lines += ["", "### Shared options", "", "The section of each method names those that it has."]
+            lines += _table(shared)
+        title = f"### `{name}`" if name in kinds else f"## `[{name}]`" if name else "## Top level"
         lines += ["", title, "", cell(purpose)]
-        shared = {row.condition for row in rows}
-        common = shared.pop() if len(shared) == 1 and len(rows) > 1 else ""
-        lines += ["", cell(common)] if common else []
-        lines += ["", "| key | type | default | unit | meaning |", "|---|---|---|---|---|"] if rows else []
-        for row in rows:
-            default = f"`{row.default}`" if row.default else ""
-            meaning = row.meaning if common else f"{row.meaning} {row.condition}".strip()
-            lines.append(f"| `{row.name}` | {row.type} | {default} | {row.unit} | {cell(meaning)} |")
+        if name in kinds and (names := [f"`{row.name.removeprefix('method.')}`" for row in rows if row in shared]):
+            lines += ["", f"[Shared options](#shared-options): {', '.join(names)}."]
+        lines += _table([row for row in rows if row not in shared])
     return "\n".join(lines) + "\n"
+
+
+def shared_options() -> list[Row]:
+    """Return the options that several methods have with the same type, default and meaning."""
+    counts = Counter(row for name, _, rows in sections() if name in method_kinds() for row in rows)
+    most_common = {row.name: row for row, count in reversed(counts.most_common()) if count > 1}
+    return [row for row in counts if most_common.get(row.name) == row]
+
+
+def _table(rows: list[Row]) -> list[str]:
+    conditions = {row.condition for row in rows}
+    common = conditions.pop() if len(conditions) == 1 and len(rows) > 1 else ""
+    lines = ["", cell(common)] if common else []
+    lines += ["", "| key | type | default | unit | meaning |", "|---|---|---|---|---|"] if rows else []
+    for row in rows:
+        default = f"`{row.default}`" if row.default else ""
+        meaning = row.meaning if common else f"{row.meaning} {row.condition}".strip()
+        lines.append(f"| `{row.name}` | {row.type} | {default} | {row.unit} | {cell(meaning)} |")
+    return lines
 
 
 def cell(text: str) -> str:

@@ -44,6 +44,15 @@ def test_the_reference_has_all_keys_of_all_methods() -> None:
     assert all(f"\n### `{kind}`\n" in page for kind in method_kinds())
 
 
+def test_a_shared_option_is_described_once():
+    page = hooks.keys_page()
+    assert page.count("| `method.batch_size` |") == 1
+    sections = {part.partition("`")[0]: part for part in page.split("\n### `")[1:]}
+    for kind in method_kinds():
+        for option in set(method_class(kind).options.__struct_fields__) - {"kind"}:
+            assert f"`{option}`" in sections[kind] or f"| `method.{option}` |" in sections[kind], (kind, option)
+
+
 def test_the_help_of_run_names_a_current_list_of_keys() -> None:
     assert hooks.KEYS_PAGE in hooks.subcommands(main.parser())["run"].format_help().split()
     assert (ROOT / hooks.KEYS_PAGE).read_text() == hooks.keys_page(), "python docs/hooks.py  # writes it again"
