@@ -43,14 +43,14 @@ install = $(BIN)/python -c 'import configparser; setup = configparser.ConfigPars
   > $(VENV)/$(@F).txt && $(PIP) --requirement $(VENV)/$(@F).txt
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-torch run test test-all test-serial test-library test-tools test-cluster test-torch test-large test-sklearn test-blas test-compilers test-sanitizers test-oldest test-newest jobscripts soak soaks lint type docs package coverage ci check-release bench graphs clean
+.PHONY: help setup setup-torch run test test-all test-serial test-library test-tools test-cluster test-torch test-large test-sklearn test-blas test-compilers test-sanitizers test-system-mpi test-newest jobscripts soak soaks lint type docs package coverage ci check-release bench graphs clean
 
 help:
 	@grep -hE '^[a-z0-9%-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
 	@echo "Rarer checks are listed in tests/README.md."
 
 $(INSTALLED): setup.cfg setup.py pyproject.toml $(shell find goco_mpi -name '*.[ch]')
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "goco_mpi needs Python >= 3.11: make PYTHON=/path/to/python3.11" >&2; exit 2; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' || { echo "goco_mpi needs Python >= 3.14: make PYTHON=/path/to/python3.14" >&2; exit 2; }
 	@echo "setting up $(VENV) (once) ..."
 	@$(PYTHON) -m venv $(VENV)
 	@$(PIP) --editable '.[$(extras)]'
@@ -75,7 +75,7 @@ WORKERS ?= $(shell $(PYTHON) -c 'import os; n = os.cpu_count(); print(min(n, 8) 
 # GOCO_QUARTER=1 to 4 leaves out the costly tests of the other quarters.
 COMBINATIONS ?= quick
 test-cluster test-torch: COMBINATIONS = all
-CHOICE = --goco-combinations=$(SUITE) --goco-mpiexec='$(MPIEXEC)' $(GOCO_LEDGER:%=--goco-ledger=%) \
+CHOICE = --goco-combinations=$(COMBINATIONS) --goco-mpiexec='$(MPIEXEC)' $(GOCO_LEDGER:%=--goco-ledger=%) \
   $(addprefix --goco-quarter=,$(filter-out all,$(GOCO_QUARTER))) $(ARGS)
 
 # The tests on 3 ranks mostly wait, so they run beside the others. Their output comes last.
@@ -138,11 +138,11 @@ test-compilers: $(READY)
 test-sanitizers: $(READY)
 	$(BIN)/python tests/checks/sanitizers.py
 
-test-oldest:
-	$(PYTHON) tests/checks/oldest.py $(if $(LARGE),install torch piece file tensor)
+test-system-mpi:
+	$(PYTHON) tests/checks/system_mpi.py $(if $(LARGE),install torch piece file tensor)
 
 # A new environment gets the newest libraries that its Python can have.
-NEWEST_PYTHON ?= $(shell for minor in $$(seq 30 -1 11); do python3.$$minor -c '' 2>/dev/null && echo python3.$$minor && break; done)
+NEWEST_PYTHON ?= $(shell for minor in $$(seq 30 -1 14); do python3.$$minor -c '' 2>/dev/null && echo python3.$$minor && break; done)
 test-newest:
 	rm -rf .venv-newest
 	$(MAKE) VENV=.venv-newest PYTHON='$(or $(NEWEST_PYTHON),$(PYTHON))' COMBINATIONS=ci test
@@ -223,12 +223,3 @@ clean:  ## remove what make and the tests created
 	find goco_mpi -name '*.so' -delete
 	rm -rf .venv .venv-ci* .venv-torch .venv-newest .venv-openmpi build dist runs *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
 	find goco_mpi benchmarks tests examples -name __pycache__ -type d -exec rm -rf {} +
-
-# Names of earlier releases.
-SUITE = $(if $(filter few short,$(COMBINATIONS)),ci,$(COMBINATIONS))
-.PHONY: test-docs test-mpi test-2gib plan faults whole-job paper regimes
-test-docs: ; $(MAKE) test-serial COMBINATIONS=all ARGS='tests/docs $(subst ','\'',$(ARGS))'
-test-mpi: ; $(MAKE) test-3 COMBINATIONS=all
-test-2gib: ; $(MAKE) test-oldest LARGE=1
-plan: ; $(MAKE) bench BENCHMARKS=plan_accuracy
-faults whole-job paper regimes: ; $(MAKE) bench BENCHMARKS=$(subst -,_,$@)

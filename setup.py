@@ -111,5 +111,5 @@ setup(
         ),
     ],
     cmdclass={"build_ext": BuildOrExplain},
-    options={"bdist_wheel": {"py_limited_api": "cp311"}} if HAS_LIMITED_API else {},
+    options={"bdist_wheel": {"py_limited_api": "cp314"}} if HAS_LIMITED_API else {},
 )

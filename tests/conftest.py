@@ -21,14 +21,12 @@ Under mpiexec, rank 0 reports. A rank that fails prints its traceback and aborts
 wait for it for ever.
 """
 
-import ast
 import gc
 import os
 import shutil
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 import zlib
 from collections.abc import Callable, Iterable
@@ -65,21 +63,6 @@ SHORT_EXAMPLES = 10
 """Examples of each property test in a suite."""
 RUN_LIMIT_S = 300
 """What a hanging run of a few seconds is ended by."""
-
-
-def _one_thread_at_a_time(function: Callable[[str], object]) -> Callable[[str], object]:
-    lock = threading.RLock()
-
-    def call(text: str) -> object:
-        with lock:
-            return function(text)
-
-    return call
-
-
-# Tests run ranks as threads, which read the headers of .npy files at once. In Python 3.11 that may fail with
-# "AST constructor recursion depth mismatch", as all threads share the parser's counter.
-ast.literal_eval = _one_thread_at_a_time(ast.literal_eval)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

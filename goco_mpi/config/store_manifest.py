@@ -115,7 +115,7 @@ def read_manifest(directory: str) -> Manifest:
         content = msgspec.json.decode(path.read_bytes())
     except OSError as error:
         raise InputError(f"The shard store {directory!r} cannot be read: {MANIFEST}: {error.strerror}.") from None
-    except ValueError, msgspec.DecodeError:  # the second is no ValueError in msgspec 0.19
+    except ValueError:
         raise damaged(directory, f"{MANIFEST} is not JSON") from None
     version = content.get("schema_version") if isinstance(content, dict) else None
     if version != SCHEMA_VERSION:

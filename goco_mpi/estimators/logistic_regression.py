@@ -37,7 +37,7 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
     C : float
         Inverse of the strength of the penalty.
     alpha : float
-        That strength, as from scikit-learn 1.10 on. Set only one of both.
+        That strength. Set only one of both.
     l1_ratio : float
         The part of the L1 penalty, which makes coefficients exactly 0. The rest is L2.
     class_weight : dict, 'balanced' or None
@@ -244,19 +244,13 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
         return self
 
     def _loss_parameters(self) -> dict[str, Any]:
-        import sklearn.linear_model
-
         inverse, ratio = self._penalty(len(self.classes_))
-        known = sklearn.linear_model.LogisticRegression().get_params()
-        found: dict[str, Any] = {"alpha": 1.0 / inverse} if "alpha" in known else {"C": inverse}
-        found["class_weight"] = self.class_weight
+        found: dict[str, Any] = {"alpha": 1.0 / inverse, "class_weight": self.class_weight}
         if ratio:
             found |= {"l1_ratio": ratio, "solver": "saga"}
-            if known.get("penalty") == "l2":  # before version 1.8
-                found["penalty"] = "l1" if ratio == 1.0 else "elasticnet"
         if self.solver == "liblinear" and len(self.classes_) == 2:
             found["solver"] = self.solver
-            if _given(self.intercept_scaling) != 1.0:  # version 1.10 warns of any value
+            if _given(self.intercept_scaling) != 1.0:  # scikit-learn warns of any value
                 found["intercept_scaling"] = self.intercept_scaling
         return found
 

@@ -6,7 +6,6 @@ from numbers import Integral
 from typing import Any, Self
 
 import numpy as np
-import sklearn.linear_model
 from numpy.typing import ArrayLike
 from sklearn.utils.validation import check_is_fitted
 
@@ -22,8 +21,6 @@ from goco_mpi.linear.paths.plan import PathPlan, PathScores
 CRITERIA = {"neg_log_loss": "loss", "accuracy": "accuracy", "roc_auc": "auc", None: "accuracy"}
 MAX_KEPT = 1 << 23
 """Number of the parameters of all fits up to which ``coefs_paths_`` is kept."""
-NAMES_ALPHAS = hasattr(sklearn.linear_model.LogisticRegressionCV(), "alphas")
-"""Whether scikit-learn has this name for 1 / C."""
 
 
 class _DefaultScoring(str):
@@ -47,7 +44,7 @@ class LogisticRegressionCV(PenaltyChoice, LogisticRegression):
     Cs : int or array_like
         The values of ``C``, or their number from 1e-4 to 1e4.
     alphas : int or array_like
-        Instead of ``Cs``: the values of 1 / ``C``, as from scikit-learn 1.10 on.
+        Instead of ``Cs``: the values of 1 / ``C``.
     l1_ratios : array_like, optional
         The parts of the L1 penalty to choose from. Default: 1 with ``penalty = 'l1'``, and otherwise 0.
     scoring : str or scorer
@@ -63,7 +60,7 @@ class LogisticRegressionCV(PenaltyChoice, LogisticRegression):
     C_, l1_ratio_, Cs_, l1_ratios_, scores_, n_iter_, coefs_paths_
         As in scikit-learn. The last is left out if it has more than 2^23 numbers.
     alpha_, alphas_
-        Only with ``alphas``, or from scikit-learn 1.10 on.
+        The inverses of ``C_`` and ``Cs_``.
 
     Examples
     --------
@@ -231,8 +228,7 @@ class LogisticRegressionCV(PenaltyChoice, LogisticRegression):
             _, ratios, bests = self._best_of_folds(scores)
             alphas = scores.strengths[0, bests]
             chosen = {"C_": float(_inverse(alphas).mean()), "l1_ratio_": float(self.l1_ratios_[ratios].mean())}
-        if not np.array_equal(self.alphas, 10) or NAMES_ALPHAS:
-            self.alphas_, self.alpha_ = 1.0 / self.Cs_, float(alphas.mean())
+        self.alphas_, self.alpha_ = 1.0 / self.Cs_, float(alphas.mean())
         is_legacy = self.use_legacy_attributes and self.use_legacy_attributes != "deprecated"
         self.__dict__.update(self._legacy(tables, chosen) if is_legacy else tables | chosen)
 

@@ -69,7 +69,6 @@ def _one_hot(name: str, encoding: Encoding) -> tuple[Pipeline, str]:
     encoder = _encoder(list(column.words))
     if column.n_hashes:
         encoder = FeatureHasher(column.n_hashes, input_type="string", alternate_sign=False)
-        encoder = make_pipeline(encoder, FunctionTransformer())  # scikit-learn 1.6 takes a hasher for unfitted
     return _chain(_to_words(column, encoding), encoder), name
 
 

@@ -356,7 +356,7 @@ def _owner_of(content: bytes | None) -> Owner | None:
         return None
     try:
         owner = msgspec.json.decode(content.partition(b"\n")[0], type=Owner)
-    except ValueError, msgspec.DecodeError:
+    except ValueError:
         return Owner()
     return owner if owner.token.isalnum() else Owner()
 

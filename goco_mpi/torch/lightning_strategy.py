@@ -23,7 +23,7 @@ try:
     from lightning.pytorch.strategies import ParallelStrategy
 except ImportError as error:
     raise InputError(
-        f"LightningStrategy needs Lightning {lightning_versions.RANGE}: {error}. {lightning_versions.ADVICE}"
+        f"LightningStrategy needs Lightning {lightning_versions.SUPPORTED}: {error}. {lightning_versions.ADVICE}"
     ) from None
 
 SAMPLERS_KEY = "goco_mpi_samplers"

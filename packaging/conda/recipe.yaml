@@ -13,7 +13,7 @@ source:
 
 build:
   number: 0
-  skip: win or match(python, "<3.11")
+  skip: win or match(python, "<3.14")
   script: python -m pip install . --no-deps --no-build-isolation -vv
 
 requirements:
@@ -23,19 +23,19 @@ requirements:
   host:
     - python
     - pip
-    - setuptools >=69
+    - setuptools >=84.2.1
   run:
     - python
     # Which MPI it is, mpi4py's own build decides: conda install goco-mpi mpich, or openmpi.
-    - mpi4py >=4.1
-    - msgspec >=0.19
-    - networkx >=3.2
-    - numpy >=1.26
-    - pyarrow >=16
-    - rich >=13
-    - scikit-learn >=1.6
-    - scipy >=1.12
-    - threadpoolctl >=3.5
+    - mpi4py >=4.1.2
+    - msgspec >=0.23
+    - networkx >=3.7
+    - numpy >=2.6
+    - pyarrow >=27
+    - rich >=15
+    - scikit-learn >=1.10
+    - scipy >=1.18.1
+    - threadpoolctl >=3.8
 
 tests:
   - python:

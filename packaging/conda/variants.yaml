@@ -1,8 +1,5 @@
 # What rattler-build reads beside the recipe. conda-forge has pins of its own for the same names.
 python:
-  - "3.11"
-  - "3.12"
-  - "3.13"
   - "3.14"
   - "3.15"
 c_stdlib:

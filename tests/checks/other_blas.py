@@ -12,7 +12,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).absolute().parents[2]
 LIBRARIES = {"mkl": ["libblas=*=*mkl"], "openblas": ["libblas=*=*openblas", "libopenblas=*=*openmp*"]}
-PACKAGES = ["python=3.11", "pip", "numpy", "scipy", "scikit-learn", "threadpoolctl"]
+PACKAGES = ["python=3.14", "pip", "numpy", "scipy", "scikit-learn", "threadpoolctl"]
 CHECK = """
 import sys, numpy, threadpoolctl
 found = [one for one in threadpoolctl.threadpool_info() if one["user_api"] == "blas"]

@@ -40,7 +40,7 @@ def test_automatic_step_is_the_inverse_curvature_to_six_digits(curvature, scale)
 
 
 def test_automatic_step_does_not_depend_on_the_summation_order():
-    total = np.cumsum([0.1] * 10)[-1]  # Python's own sum is exact from 3.12 on
+    total = np.cumsum([0.1] * 10)[-1]  # Python's own sum is exact
     assert total != 1.0
     assert from_curvature(3 * total, 1.0) == from_curvature(3.0, 1.0) == 0.333333
 

@@ -30,8 +30,6 @@ def test_weighted_rows_give_the_model_of_scikit_learn(case):
     name, parameters, exact = CASES[case]
     x, y = (load_wine if case == "classes" else load_diabetes)(return_X_y=True)
     weights = np.random.default_rng(0).integers(0, 4, len(y))
-    if parameters.get("class_weight") == "balanced":  # scikit-learn 1.6 counts the rows without their weights
-        exact = exact | {"class_weight": dict(enumerate(weights.sum() / 3 / np.bincount(y, weights)))}
     wanted = getattr(sklearn.linear_model, name)(**parameters | exact).fit(x, y, weights)
     for features in (x, sp.csr_array(x)):
         model = getattr(goco_mpi, name)(**parameters, solver="goco").fit(features, y, weights)

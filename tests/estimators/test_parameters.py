@@ -40,7 +40,7 @@ CASES = [
 @pytest.mark.parametrize(("name", "parameters", "target"), CASES)
 def test_attributes_and_predictions_are_those_of_scikit_learn(name, parameters, target):
     kind, y, theirs = getattr(sklearn.linear_model, name), TARGETS[target], dict(parameters)
-    if "penalty" not in kind().get_params() and theirs.pop("penalty", None) == "l1":  # scikit-learn 1.10 or newer
+    if theirs.pop("penalty", None) == "l1":
         theirs["l1_ratio"] = 1.0
     wanted = kind(**theirs)
     exact = {"tol": 1e-9, "max_iter": 5000, "random_state": 0}

@@ -37,31 +37,20 @@ def weights():
         (2, {"scoring": "neg_brier_score", "refit": False}),
         (3, {"scoring": metrics.make_scorer(metrics.fbeta_score, beta=2, average="macro"), "refit": False}),
         (2, {"scoring": "roc_auc", "fit_intercept": False}),
-        (2, {"scoring": "accuracy", "class_weight": {0: 1.0, 1: 3.0}, "use_legacy_attributes": False}),
-        (3, {"scoring": "neg_log_loss", "class_weight": "balanced"}),
-        (3, {"scoring": None, "use_legacy_attributes": False, "cv": ShuffleSplit(2, random_state=0)}),
+        (2, {"scoring": "accuracy"}),
+        (3, {"scoring": "neg_log_loss"}),
+        (3, {"scoring": None, "cv": ShuffleSplit(2, random_state=0)}),
         (2, {"scoring": "neg_log_loss", "l1_ratios": [1.0, 0.3], "solver": "saga", "Cs": [3.0, 0.2]}),
     ],
 )
 def test_logistic_scores_and_model_are_those_of_scikit_learn(n_classes, options):
     (x, y), given = rows(n_classes), weights()
     options = {"Cs": [0.3, 0.01, 5.0, 0.05], "cv": 3, "tol": 1e-9, "max_iter": 5000, "solver": "newton-cg"} | options
-    if not hasattr(linear_model.LogisticRegression(), "penalty"):  # scikit-learn 1.10 or newer
-        if "class_weight" in options:
-            pytest.skip("this scikit-learn also weighs the held-out rows by their classes")
-        options = {"use_legacy_attributes": False} | options  # its default
-    if not hasattr(linear_model.LogisticRegressionCV(), "use_legacy_attributes"):  # before scikit-learn 1.8
-        options.pop("use_legacy_attributes", None)
-        if options.get("class_weight") == "balanced":
-            given = given / (np.bincount(y, given) / np.bincount(y))[y]  # it balances the classes by their rows
-        options |= {"penalty": "elasticnet"} if "l1_ratios" in options else {}
+    options = {"use_legacy_attributes": False} | options  # the default of scikit-learn
     ours = goco.LogisticRegressionCV(**options).fit(x, y, given)
     theirs = linear_model.LogisticRegressionCV(**options).fit(x, y, given)
     for name in ("scores_", "coefs_paths_", "C_", "Cs_", "coef_", "intercept_"):
         own, other = getattr(ours, name), getattr(theirs, name)
-        if isinstance(other, dict):
-            assert list(own) == list(other)
-            own, other = list(own.values()), list(other.values())
         assert np.shape(own) == np.shape(other), name
         np.testing.assert_allclose(own, other, atol=1e-4 if options["scoring"] == "roc_auc" else 2e-5, err_msg=name)
     assert ours.score(x, y) == pytest.approx(theirs.score(x, y), abs=1e-5)
@@ -82,8 +71,6 @@ def test_logistic_scores_and_model_are_those_of_scikit_learn(n_classes, options)
 def test_paths_of_least_squares_are_those_of_scikit_learn(name, options, layout):
     (x, y), options = rows(), options | {"cv": 3, "tol": 1e-12, "max_iter": 100_000}
     ours = getattr(goco, name)(**options).fit(layout(x), y, weights())
-    if linear_model.LassoCV().alphas is None and isinstance(options["alphas"], int):  # scikit-learn 1.6
-        options["n_alphas"] = options.pop("alphas")
     theirs = getattr(linear_model, name)(**options).fit(x, y, weights())
     for attribute in ("alphas_", "mse_path_", "alpha_", "coef_", "intercept_"):
         assert np.shape(getattr(ours, attribute)) == np.shape(getattr(theirs, attribute)), attribute

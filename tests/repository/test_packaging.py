@@ -80,7 +80,7 @@ def test_spack_requires_what_setup_requires() -> None:
             if known := re.fullmatch(r"(?:py-)?([a-z0-9-]+)@([0-9.]+):", ast.literal_eval(call.args[0])):
                 found[when][known[1]] = known[2]
     assert found[None].pop("python") == setup()["options"]["python_requires"].removeprefix(">=")
-    assert found[None].pop("setuptools") == "69"
+    assert found[None].pop("setuptools") == least(setup()["options.extras_require"]["test"])["setuptools"]
     assert found == {None: required(), "+report": least(setup()["options.extras_require"]["report"])}
 
 

@@ -63,10 +63,10 @@ def train(directory: Path, mpiexec: list[str], slow: int) -> tuple[list[list[str
 def test_versions_outside_of_the_declared_range_get_a_notice() -> None:
     from goco_mpi.torch.lightning_versions import version_notice
 
-    assert [version_notice(version) for version in ("2.4.0", "2.6.6")] == [None, None]
-    for version in ("2.3.3", "2.7.0rc1", "2.10.0", "3.0"):
-        assert f"with {version}. Install it with pip install 'lightning>=2.4,<2.7'" in version_notice(version)
-    assert "lightning >= 2.4, < 2.7" in (Path(__file__).parents[2] / "setup.cfg").read_text()
+    assert [version_notice(version) for version in ("2.6.6", "2.6.10")] == [None, None]
+    for version in ("2.5.3", "2.7.0rc1", "2.10.0", "3.0"):
+        assert f"with {version}. Install it with pip install 'lightning==2.6.*'" in version_notice(version)
+    assert "lightning >= 2.6.6, < 2.7" in (Path(__file__).parents[2] / "setup.cfg").read_text()
 
 
 def test_a_trainer_does_not_wait_for_a_slow_rank(tmp_path: Path, mpiexec: list[str]) -> None:

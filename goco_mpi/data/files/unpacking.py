@@ -49,12 +49,7 @@ def _unpacked(file: InputFile, size: int) -> Chunks:
     if compression == "gzip":
         yield from _gunzipped(file, size)
         return
-    if compression == "zstd":
-        import pyarrow as pa
-
-        stream = pa.CompressedInputStream(file, compression)
-    else:
-        stream = importlib.import_module(compression).open(file) if compression else file
+    stream = importlib.import_module(f"compression.{compression}").open(file) if compression else file
     with stream:
         while chunk := stream.read(size):
             yield position, chunk

@@ -52,8 +52,6 @@ def whole(column: Any) -> Any:
 
 def storage(column: Any) -> Any:
     """Return a column as one array, without its extension type."""
-    if not len(column):  # in pyarrow 16, the nulls of an extension type lack the fields of a record
-        return pa.nulls(0, getattr(column.type, "storage_type", column.type))
     array = whole(column)
     return array.storage if isinstance(array, pa.ExtensionArray) else array
 

@@ -17,21 +17,21 @@ class PyGocoMpi(PythonPackage):
 
     with default_args(type="build"):
         depends_on("c")  # the kernels of gradients
-        depends_on("py-setuptools@69:")
+        depends_on("py-setuptools@84.2.1:")
 
     with default_args(type=("build", "run")):
-        depends_on("python@3.11:")
-        depends_on("py-mpi4py@4.1:")
-        depends_on("py-msgspec@0.19:")
-        depends_on("py-networkx@3.2:")
-        depends_on("py-numpy@1.26:")
-        depends_on("py-pyarrow@16:")
-        depends_on("py-rich@13:")
-        depends_on("py-scikit-learn@1.6:")
-        depends_on("py-scipy@1.12:")
-        depends_on("py-threadpoolctl@3.5:")
-        depends_on("py-jinja2@3.1:", when="+report")
-        depends_on("py-matplotlib@3.8:", when="+report")
+        depends_on("python@3.14:")
+        depends_on("py-mpi4py@4.1.2:")
+        depends_on("py-msgspec@0.23:")
+        depends_on("py-networkx@3.7:")
+        depends_on("py-numpy@2.6:")
+        depends_on("py-pyarrow@27:")
+        depends_on("py-rich@15:")
+        depends_on("py-scikit-learn@1.10:")
+        depends_on("py-scipy@1.18.1:")
+        depends_on("py-threadpoolctl@3.8:")
+        depends_on("py-jinja2@3.1.6:", when="+report")
+        depends_on("py-matplotlib@3.11.2:", when="+report")
 
     # The kernels are optional to setup.py: a compiler that fails is seen here alone.
     import_modules = ["goco_mpi", "goco_mpi.cli.main", "goco_mpi.compute._kernels"]

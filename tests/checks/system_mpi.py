@@ -1,10 +1,9 @@
-"""Install the last commit from a git URL with the lower bounds of setup.cfg, and test it with the system's Open MPI.
+"""Install the last commit from a git URL, and test it with the system's Open MPI.
 
 It needs ``mpiexec.openmpi`` (Debian: openmpi-bin). The tests run outside the repository, on the installed package.
 """
 
 import argparse
-import configparser
 import os
 import shutil
 import subprocess
@@ -23,29 +22,17 @@ VARIABLES = {
     "OMPI_MCA_btl_vader_single_copy_mechanism": "none",
     "OMP_NUM_THREADS": "1",
 }
-SERIAL = "data estimators report core/test_topology.py config/test_config.py cli/test_first_steps.py"
-WRONG_CHECK = "StandardScaler and equivalence_on_sparse_data"
-"""scikit-learn 1.6 asks for centred sparse rows here, which its own scaler refuses, too."""
 ON_RANKS = "api estimators exchange large_messages late_loading loading partial_means piece_sums session shared_tasks"
 ON_RANKS += " timely_ranks"
-
-
-def lower_bounds(extras):
-    """Return the requirements of the package and of some extras, each at its lowest version."""
-    setup = configparser.ConfigParser()
-    setup.read(ROOT / "setup.cfg")
-    lists = [setup["options"]["install_requires"], *(setup["options.extras_require"][extra] for extra in extras)]
-    return [line.replace(">=", "==") for line in "\n".join(lists).splitlines() if line]
 
 
 def install(place, with_torch):
     subprocess.run([sys.executable, "-m", "venv", place / "venv"], check=True)
     pip = [place / "venv/bin/pip", "--quiet", "--disable-pip-version-check"]
-    bounds = lower_bounds(["report", "hdf5", "completion", *["torch"] * with_torch])
-    bounds.append("polars==1.0.0")  # the oldest scikit-learn finds no names of columns in the newest
+    extras = "test,report,torch" if with_torch else "test,report"
     subprocess.run([*pip, "--quiet", "uninstall", "--yes", "goco-mpi"], check=True)
     subprocess.run(
-        [*pip, "install", "--no-compile", f"goco-mpi[test] @ git+file://localhost{quote(str(ROOT))}", *bounds],
+        [*pip, "install", "--no-compile", f"goco-mpi[{extras}] @ git+file://localhost{quote(str(ROOT))}"],
         check=True,
     )
     shutil.rmtree(place / "clone", ignore_errors=True)
@@ -54,30 +41,10 @@ def install(place, with_torch):
 
 
 def checks(python, mpiexec):
-    """Return the commands by name. Old libraries warn of changes in newer ones."""
-    pytest = [
-        python,
-        "-m",
-        "pytest",
-        "-q",
-        "--tb=short",
-        "-W",
-        "ignore::DeprecationWarning",
-        "-W",
-        "ignore:`rcond` parameter",
-        "--goco-combinations=ci",
-    ]
-    pytest.append(f"--goco-mpiexec={mpiexec}")
+    """Return the commands by name."""
+    pytest = [python, "-m", "pytest", "-q", "--tb=short", "--goco-combinations=ci", f"--goco-mpiexec={mpiexec}"]
     on_ranks = [mpiexec, "-n", "3", *pytest, "--only-mpi"]
     return {
-        "serial": [
-            *pytest,
-            "-m",
-            "not mpi",
-            "-k",
-            f"not ({WRONG_CHECK})",
-            *(f"tests/{name}" for name in SERIAL.split()),
-        ],
         "ranks": [*on_ranks, *(f"tests/mpi/test_{name}.py" for name in ON_RANKS.split())],
         "torch": [*on_ranks, "tests/torch_modules"],
         **{
@@ -90,7 +57,7 @@ def checks(python, mpiexec):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     names = ["install", *checks("", "")]
-    parser.add_argument("steps", nargs="*", default=names[:3], help=f"of {', '.join(names)} (default: the first three)")
+    parser.add_argument("steps", nargs="*", default=names[:2], help=f"of {', '.join(names)} (default: the first two)")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="directory for the environment, to use it again")
     options = parser.parse_args()
     if not set(options.steps) <= set(names):
