@@ -45,31 +45,6 @@ ON_REQUEST = (
     "faults",
 )
 """Benchmarks that need much time, further packages or root, and only run if they are named."""
-REPLACED = {
-    "tables": "file_to_model",
-    "programs": "file_to_model",
-    "slowed_fit": "slow_nodes",
-    "slowed_job": "slow_nodes",
-    "whole_job": "slow_nodes",
-    "training": "slow_nodes",
-    "simulated_training": "slow_nodes",
-    "agreement": "workloads",
-    "bound_fit": "cores",
-    "data_check": "load",
-    "error_estimates": "received_weights",
-    "exact_goco_calm": "exact_goco",
-    "exact_goco_late": "exact_goco",
-    "first_gossip": "momentum",
-    "network_accuracy": "network_sizes",
-    "networks": "network_sizes",
-    "pairs_and_errors": "file_to_model",
-    "peers": "exchange",
-    "penalty_paths": "workloads",
-    "real_tables": "file_to_model",
-    "sparse_models": "workloads",
-    "verdicts": "received_weights",
-}
-"""Benchmarks of earlier releases, and the nearest present ones."""
 
 
 def main() -> int:
@@ -97,9 +72,7 @@ def main() -> int:
     job.add_argument("--target", default=Setup.target, metavar="NAME", help="its column of two classes (default label)")
     _add_slow_nodes(parser)
     options = parser.parse_args()
-    for name in sorted(REPLACED.keys() & options.names):
-        print(f"benchmarks: {name} was removed. The nearest one runs instead: {REPLACED[name]}.", file=sys.stderr)
-    names = list(dict.fromkeys(REPLACED.get(name, name) for name in options.names))
+    names = list(dict.fromkeys(options.names))
     if unknown := set(names) - {*BENCHMARKS, *ON_REQUEST}:
         parser.error(f"there is no benchmark {min(unknown)!r}. Known: {known}")
     try:

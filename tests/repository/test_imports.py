@@ -26,7 +26,7 @@ def imported(node):
             yield from imported(child)
 
 
-def test_only_a_released_import_path_makes_a_circle():
+def test_only_a_documented_import_path_makes_a_circle():
     graph = nx.DiGraph({name: list(imported(ast.parse(path.read_text()))) for name, path in MODULES.items()})
     circles = [names for names in nx.strongly_connected_components(graph) if len(names) > 1]
     assert circles == [{"goco_mpi.core.methods.base", "goco_mpi.core.methods.goco"}]  # both must have `Descent`

@@ -62,8 +62,6 @@ class SumRounds(Rounds):
         super().__init__(context, computation, others, GradientCounts(), n_rounds, observers, clock)
         self.computation, self.rules, self._stragglers = computation, rules, stragglers
         self._intervals, self.losses = intervals, computation.losses
-        # Observers that were written for earlier releases find these here.
-        self.encoding, self.step_scale = None, 1.0
         self.worker = SimpleNamespace(context=context, gradients=SimpleNamespace(counts=self.gradient_counts))
 
     def run(self) -> Actions[None]:

@@ -1,1 +1,0 @@
-"""The released import paths of `goco_mpi.pieces`."""
