@@ -21,7 +21,7 @@ there is a second rate, per step:
 q' limits the worker's own weights (`goco_mpi.core.methods.adaptive_weights`).
 
 Each message carries the newest q of all workers (`goco_mpi.core.latest_values`). With ``live`` it is always 1. The q of
-a silent worker is 0 (`goco_mpi.core.silence`). ``push_sum`` and the replays of earlier releases use `present` instead.
+a silent worker is 0 (`goco_mpi.core.silence`). Methods that restart, such as ``push_sum``, use `present` instead.
 """
 
 from math import exp, lgamma

@@ -22,13 +22,6 @@ from goco_mpi.errors import InputError, check_range
 KINDS = ("none", "slow", "delays", "bernoulli", "persistent")
 DISTRIBUTIONS = ("exponential", "pareto", "constant")
 
-RATES_VERSION = 5
-"""Version of the rules for late ranks. In version 1 stated rates ignored most deadlines, the learning rate of a
-preconditioned classification ignored the weights, and there was no `StepLimit`. In version 2 the copies took
-over from a silent rank only slowly, and in ``push_pull`` never, and exact GOCO had a `Reach` that was plain. In version
-3 observed rates ignored that a slow rank's message is mixed twice, and a wrapper hid that its method ``remembers``.
-In version 4 there was no `Silence`. A replay needs its run's version."""
-
 
 class Injection(Table, frozen=True):
     """Artificial slowness and lost messages, for experiments. Leave this table out to measure your machine as it is."""

@@ -101,7 +101,7 @@ class Source(ABC):
     reading_s: list[float] | None = None
     """Seconds that each rank needs to read an equal part, if opening the source has shown that."""
     keeps_first_scaling: bool = False
-    """Whether to leave out `goco_mpi.data.standardize.by_deviation`, for a run that began without it, or a replay."""
+    """Whether to leave out `goco_mpi.data.standardize.by_deviation`, for a run that began without it."""
 
     @abstractmethod
     def features(self, start: int, stop: int) -> Any:

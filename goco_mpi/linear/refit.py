@@ -269,7 +269,7 @@ def _may_be_rough(problem: Problem, fit: InterimResult, n_rows: int) -> bool:
     A warm start may know the test rows, which a rough fit would not forget. With a log link, rare categories
     settle last, and can change the test loss by several percent.
     """
-    if problem.scores_exact_fit or problem.objective.has_log_link:
+    if problem.objective.has_log_link:
         return False
     penalty, is_large = problem.objective.penalty, n_rows >= MANY_ROWS and problem.objective.n_features > MAX_WHOLE
     is_cold = isinstance(fit, Start) and not fit.first_params.any()

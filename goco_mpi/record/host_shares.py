@@ -33,7 +33,7 @@ def deal_rows(holders: PieceHolders, hosts: Sequence[str]) -> list[dict[str, Any
 
 def recorded_layout(run: RunRecord, config: RunConfig, n_ranks: int) -> Layout:
     """Return the layout of the last job of a run, to which its events refer; on fewer ranks, one without a deal."""
-    layout, rows = lay_out(config, n_ranks, run.rates_version), run.run["result"].get("deal")
+    layout, rows = lay_out(config, n_ranks), run.run["result"].get("deal")
     if not rows or len(rows) != n_ranks or rows[0]["quota"] is None:
         return layout
     deal = Deal(tuple(row["pieces"] for row in rows), tuple(row["quota"] for row in rows))

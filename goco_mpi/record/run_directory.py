@@ -178,11 +178,6 @@ class RunRecord:
         stopped_by, round_ = self.run["result"].get("stopped_by", "rounds"), int(self.history["round"][-1])
         return unfinished_text(self.path, stopped_by, round_, bool(self.run["environment"].get("simulated")))
 
-    @property
-    def rates_version(self) -> int:
-        """Version of the rules for completion rates with which the run was made."""
-        return int(self.run["environment"].get("stated_rates", 1))
-
 
 def check_output(out: Path, force: bool) -> None:
     """Check before a run that its run directory can be written and that nothing else is overwritten.

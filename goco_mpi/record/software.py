@@ -9,9 +9,9 @@ from typing import Any
 
 from goco_mpi import __version__
 from goco_mpi.compute import kernels
-from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION
-from goco_mpi.core.stragglers import RATES_VERSION
+from goco_mpi.core.methods.lbfgs import STATE_VERSION
 from goco_mpi.record import command
+from goco_mpi.upgrade.step_rules import STEP_RULES
 
 LIBRARIES = ("mpi4py", "msgspec", "networkx", "numpy", "scikit-learn", "scipy", "threadpoolctl")
 
@@ -25,11 +25,8 @@ def software() -> dict[str, Any]:
         "platform": platform.platform(),
         "libraries": dict(_library_versions()),
         "gradients": kernels.name(),
-        "table_tiles": True,  # a replay must round as the run did
-        "long_table_tiles": True,
-        "solver": SOLVER_VERSION,
+        **STEP_RULES,
         "solver_state": STATE_VERSION,
-        "stated_rates": RATES_VERSION,
         "command": command.words,
     }
 

@@ -13,6 +13,7 @@ from goco_mpi.report.comparison import history_of
 from goco_mpi.report.curves import COSTS, LABELS, has_cost, measure, relative
 from goco_mpi.report.figures import WIDTH, inline_svg, plot_curves
 from goco_mpi.report.run_report import RunReport, is_about_model
+from goco_mpi.upgrade.step_rules import has_present_stated_rates
 
 if TYPE_CHECKING:
     from markupsafe import Markup
@@ -179,6 +180,8 @@ def _weights(run: RunReport) -> str:
     text, rates = " Encoding weights compensate for rates below 1.", run.config.method.rates
     if rates != "stated":
         return f"{text} The ranks measured their rates during the run (method.rates = {rates})."
+    if run.config.inject.kind != "none" and not has_present_stated_rates(run.record.run["environment"]):
+        return text
     stated = run.layout.completion_rates
     if (stated == 1.0).all():
         return f"{text} In this run they assumed a rate of 1 for all ranks."

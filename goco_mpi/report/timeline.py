@@ -29,7 +29,7 @@ it."""
 def read_events(run: RunRecord) -> tuple[Topology, list[Events]]:
     """Return the graph of a run, and the events of each rank."""
     tables = read_tables(run.path, "events")
-    graph = lay_out(readable_config(run.run["config"]), len(tables), run.rates_version).graph
+    graph = lay_out(readable_config(run.run["config"]), len(tables)).graph
     return graph, [Events(table, len(graph.neighbors(rank))) for rank, table in enumerate(tables)]
 
 

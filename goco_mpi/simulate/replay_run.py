@@ -14,7 +14,6 @@ may also agree in the last recorded round.
 
 import copy
 import dataclasses
-import zipfile
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -28,15 +27,11 @@ from goco_mpi.config.reading import recorded_config
 from goco_mpi.config.schema import RunConfig, is_own_model, replace
 from goco_mpi.core.attendance import Attendance
 from goco_mpi.core.methods import Method, WorkerContext
-from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION, resume
+from goco_mpi.core.methods.lbfgs import resume
 from goco_mpi.data.own_model.own_problem import OwnProblem
 from goco_mpi.data.own_model.sketches import difference
 from goco_mpi.data.problem import PooledProblem, load_problem
-from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError, RunError, ranks_text, shell_word
-from goco_mpi.linear.objectives.categorical import CategoricalRows
-from goco_mpi.linear.objectives.matrix import with_csr_sums
-from goco_mpi.linear.problem import Problem
 from goco_mpi.record.checkpoint_files import LOOSE, DamagedError, in_mean, ranks_in, read_rank, solver_round
 from goco_mpi.record.data_identity import identity_in
 from goco_mpi.record.events import Events
@@ -44,7 +39,6 @@ from goco_mpi.record.host_shares import recorded_layout
 from goco_mpi.record.missing_parts import Stored, begun_again, without_counts
 from goco_mpi.record.outcome import SOLVER_ENDS, stores_one_row
 from goco_mpi.record.run_directory import (
-    PREPARATION,
     START,
     RunRecord,
     events_checksum,
@@ -55,6 +49,7 @@ from goco_mpi.record.run_directory import (
 from goco_mpi.simulate.preconditioner_set_up import PreconditionerSetUp
 from goco_mpi.simulate.replay_events import Start, replay_allreduce, replay_gossip, replay_sums
 from goco_mpi.simulate.thread_limit import limited_threads
+from goco_mpi.upgrade.step_rules import replay_refusal, start_refusal
 
 TOLERANCE = 1e-12
 """Largest allowed difference from the recorded parameters, relative to their largest element."""
@@ -62,14 +57,6 @@ ROUNDING_MARGIN = 100.0
 """Factor on the measured effect of rounding, as it differs between two orders of summation."""
 MAX_TOLERANCE = 1e-3
 """Upper limit of the tolerance: a larger one would accept wrong parameters."""
-SOLVER_OF_ONE_RANK, SOLVER_OF_ALL_RANKS = 2, 3
-"""Earlier versions of the solver. They planned all steps for a single rank, and all for the ranks of the run."""
-SOLVER_TO_INFINITY = 4
-"""The last version that followed infinite coefficients."""
-SOLVER_OF_RAW_SCORES = 5
-"""The last version that scored its own parameters, instead of those of `goco_mpi.linear.scored_model`."""
-SIMILAR_STATES = 3, 4, 5
-"""Earlier versions of its state from which it takes the same steps."""
 
 
 @dataclass(frozen=True)
@@ -111,12 +98,14 @@ def replay(run: RunRecord, model: str | None = None) -> Replay:
     Raises
     ------
     InputError
-        If the record has no events, or the data cannot be read.
+        If the record has no events, the rules have changed since its release, or the data cannot be read.
     RunError
         If the events were changed or are invalid, or the data have changed.
     """
     if run.run["environment"].get("simulated"):
         raise InputError(f"{str(run.path)!r} is a simulation and has no events. Choose a run under MPI.")
+    if refusal := replay_refusal(run.run["environment"]):
+        raise InputError(f"{str(run.path)!r} {refusal}")
     failed = [failure["rank"] for failure in run.run["result"].get("failed_ranks", [])]
     if failed:
         raise InputError(
@@ -133,17 +122,12 @@ def replay(run: RunRecord, model: str | None = None) -> Replay:
             f"{str(run.path)!r} cannot be replayed: its ranks rounded differently, and the events do not say whose "
             "numbers each step took. Run the experiment on nodes of one kind to replay it."
         )
-    if config.method.kind == "lbfgs" and not _has_this_solver(run):
-        raise InputError(
-            f"{str(run.path)!r} cannot be replayed: another version of the solver has made it, with other steps. Its "
-            "events are intact, and goco report and goco predict work. Run the experiment again to replay it."
-        )
     if stores_one_row(config) and len(recorded) == 1:
         recorded = np.broadcast_to(recorded, (len(tables), recorded.shape[1]))
     if len(tables) != len(recorded):
         raise RunError(f"{str(run.path)!r} has events of {len(tables)} ranks, but parameters of {len(recorded)}.")
     if not config.model.is_own:
-        return _compared(run, config, _built_in_problem(run, config), tables, recorded)
+        return _compared(run, config, load_problem(config), tables, recorded)
     with limited_threads(int(run.run["environment"]["threads"][0])):
         return _compared(run, config, _own_problem(run, config, model), tables, recorded)
 
@@ -182,15 +166,6 @@ def _compared(
     return dataclasses.replace(replayed, differences=differences)
 
 
-def _built_in_problem(run: RunRecord, config: RunConfig) -> PooledProblem:
-    problem = load_problem(config, _recorded_scaling(run))
-    features = problem.train.features
-    has_long_column = isinstance(features, CategoricalRows) and features.positions.dtype == np.int32
-    if not run.run["environment"].get("long_table_tiles" if has_long_column else "table_tiles"):
-        problem.train = dataclasses.replace(problem.train, features=with_csr_sums(features))
-    return problem
-
-
 def _own_problem(run: RunRecord, config: RunConfig, model: str | None) -> OwnProblem:
     if model is None or not is_own_model(model):
         raise InputError(
@@ -201,21 +176,6 @@ def _own_problem(run: RunRecord, config: RunConfig, model: str | None) -> OwnPro
     if (before := identity_in(run.run)) is not None and (subject := difference(before, problem.identity)):
         raise RunError(f"{model!r} builds another model than in {str(run.path)!r}: {subject} differ. Restore its data.")
     return problem
-
-
-def _recorded_scaling(run: RunRecord) -> Scaling | None:
-    try:
-        with np.load(run.path / PREPARATION, allow_pickle=False) as arrays:
-            return Scaling(arrays["shift"], arrays["scale"])
-    except OSError, KeyError, ValueError, EOFError, zipfile.BadZipFile:  # it is then measured again
-        return None
-
-
-def _has_this_solver(run: RunRecord) -> bool:
-    """Return whether this solver takes the steps of a run: from the start, or from the state that the run resumed."""
-    environment, is_resumed = run.run["environment"], run.run["result"].get("resumed_from") is not None
-    has_state = not is_resumed or environment.get("solver_state") in (STATE_VERSION, *SIMILAR_STATES)
-    return environment.get("solver") in range(SOLVER_OF_ONE_RANK, SOLVER_VERSION + 1) and has_state
 
 
 def _parameters(
@@ -241,22 +201,12 @@ def _parameters(
         return _starts(run, layout.method, contexts, start) if is_resumed else None
 
     if layout.method.exchange == "standby":
-        version = run.run["environment"].get("solver")
-        if isinstance(terms := contexts[0].problem, Problem) and version <= SOLVER_OF_RAW_SCORES:
-            terms.preparation = None
-        if isinstance(terms, Problem) and version <= SOLVER_TO_INFINITY:
-            terms.follows_infinity = terms.scores_exact_fit = True
-        if isinstance(terms, Problem) and version <= SOLVER_OF_ALL_RANKS:
-            terms.has_earlier_steps, terms.n_ranks = True, 1 if version == SOLVER_OF_ONE_RANK else n_workers
         events = [Events(table, 0) for table in tables]
 
         def replayed(disturbed: bool) -> Array:
             solver = layout.method.start(start, contexts[0])
             if is_resumed:
-                stored = (_part(run, rank, solver) for rank in _stored_ranks(run))
-                if "state" not in (newest := max(stored, key=solver_round, default={})):
-                    raise InputError(f"{str(run.path / START)!r} is damaged: no file has the state of the solver.")
-                resume(solver, newest)
+                resume(solver, max(_parts(run, lambda _: solver).values(), key=solver_round))
             return replay_sums(solver, contexts, events, disturbed, int(run.history["round"][-1]), n_further)
 
         return replayed(disturbed=False), replayed(disturbed=True)
@@ -294,9 +244,13 @@ def _parameters(
     return found, found
 
 
-def _stored_ranks(run: RunRecord) -> list[int]:
-    """Return the ranks with a file in the checkpoint from which a run was resumed; else one, whose reading fails."""
-    return ((run.path / START).is_dir() and ranks_in(run.path / START)) or [0]
+def _parts(run: RunRecord, like: Callable[[int], object]) -> dict[int, Stored]:
+    """Return the files of the checkpoint from which a run was resumed, by rank."""
+    ranks = ((run.path / START).is_dir() and ranks_in(run.path / START)) or [0]  # reading a missing file says why
+    found = {rank: _part(run, rank, like(rank)) for rank in ranks}
+    if refusal := start_refusal(found.values()):
+        raise InputError(f"{str(run.path)!r} {refusal}")
+    return found
 
 
 def _part(run: RunRecord, rank: int, like: object) -> Stored:
@@ -308,7 +262,7 @@ def _part(run: RunRecord, rank: int, like: object) -> Stored:
 
 def _starts(run: RunRecord, method: Method[Any], contexts: list[WorkerContext], params: Array) -> list[Start]:
     """Return the states in which the ranks of a resumed run started."""
-    found = {rank: _part(run, rank, method.start(params, contexts[rank])) for rank in _stored_ranks(run)}
+    found = _parts(run, lambda rank: method.start(params, contexts[rank]))
     if len(found) == len(contexts) and not any(LOOSE in one for one in found.values()):
         return [_start(found[context.worker], method, context) for context in contexts]
     if method.exchange != "gossip" or not all("attendance" in one for one in found.values()):

@@ -19,6 +19,7 @@ from goco_mpi.cli.main import main
 from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import InputError
 from goco_mpi.linear.solvers.solver_run import SolverRun
+from goco_mpi.record.checkpoint_files import read_rank
 from goco_mpi.record.events import NONE
 from goco_mpi.record.run_directory import FIRST_PARAMS, events_checksum, read_params, read_run, read_tables
 from goco_mpi.simulate.replay_run import TOLERANCE, replay
@@ -173,17 +174,37 @@ def test_every_method_can_be_replayed(
 
 
 @pytest.mark.medium
-def test_replay_uses_the_stated_rates_of_its_version(
-    run_experiment: Runner, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_run_with_stated_rates_replays(run_experiment: Runner, capsys: pytest.CaptureFixture[str]) -> None:
     out = run_experiment("all_slow", f"inject.ranks={list(range(N_RANKS))}", "rounds=5", "method.rates=stated")
     assert_replays(out, capsys)
-    # The first version made the same steps from eight times the weights and an eighth of the learning rate.
-    document = json.loads((out / "run.json").read_text())
-    del document["environment"]["stated_rates"]
-    document["result"]["step_size"] /= 8.0
-    (out / "run.json").write_text(json.dumps(document))
-    assert_replays(out, capsys)
+
+
+@pytest.mark.parametrize("rule", ["solver", "stated_rates", "table_tiles", "long_table_tiles"])
+def test_a_run_with_other_rules_is_refused(copy: Path, rule: str, capsys: pytest.CaptureFixture[str]) -> None:
+    document = json.loads((copy / "run.json").read_text())
+    document["environment"]["goco_mpi"] = "0.5.0"
+    (copy / "run.json").write_text(json.dumps(document))
+    assert_replays(copy, capsys)  # the rules decide, not the number of the release
+    document["environment"][rule] -= 1
+    (copy / "run.json").write_text(json.dumps(document))
+    assert "is from goco 0.5.0. Replay it with that version. Reports and" in refusal(copy, 2, capsys)
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("kind", ["lbfgs", "goco", "allreduce"])
+def test_a_run_resumed_from_another_version_is_refused(
+    tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def plain_keys(*arguments: Any) -> dict[str, Any]:
+        return {name: read_rank(*arguments)[name] for name in ("round", "params")}
+
+    tables = {"data": {"source": "digits"}, "method": {"kind": kind}, "checkpoint": {"every": 100}}
+    for rounds in (3, 6):
+        train(tables | {"rounds": rounds}, out=tmp_path / "run", resume=True)
+    assert replay(read_run(tmp_path / "run")).agrees
+    capsys.readouterr()
+    monkeypatch.setattr("goco_mpi.simulate.replay_run.read_rank", plain_keys)
+    assert "resumed from a checkpoint of another version" in refusal(tmp_path / "run", 2, capsys)
 
 
 def test_several_runs_can_be_replayed(original: Path, copy: Path, capsys: pytest.CaptureFixture[str]) -> None:

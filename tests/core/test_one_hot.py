@@ -61,7 +61,7 @@ def test_balanced_steps_reach_the_optimum_in_fewer_passes(monkeypatch):
     expected = sklearn.linear_model.LogisticRegression(solver="newton-cg", tol=1e-10).fit(x, scores > 0)
     np.testing.assert_allclose(model.coef_, expected.coef_, atol=1e-4)
     np.testing.assert_allclose(model.intercept_, expected.intercept_, atol=1e-4)
-    monkeypatch.setattr(Problem, "has_earlier_steps", True)
+    monkeypatch.setattr("goco_mpi.linear.solvers.lbfgs.Balance.of", lambda *_: None)
     assert model.n_iter_ < 0.8 * LogisticRegression(tol=1e-6).fit(x, scores > 0).n_iter_
 
 

@@ -15,6 +15,7 @@ from goco_mpi.core.methods import Gradient, WorkerContext
 from goco_mpi.core.methods.adaptive_weights import AdaptiveWeights
 from goco_mpi.core.methods.goco import Goco
 from goco_mpi.core.mixing import Mixing, Received
+from goco_mpi.core.silence import Silence
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError
@@ -224,13 +225,14 @@ def test_weights_grow_at_most_as_an_automatic_step_allows(weights, scale):
 
 
 def test_jumped_rounds_are_not_compensated_in_one_step():
-    method, state = started(0, kind="recent")
+    silence = Silence(topology.complete(3), np.ones((3, 2), dtype=bool), 0, False)  # no message is mixed twice
+    method, state = started(0, kind="recent", silence=silence)
     own = np.empty(method.message_size(1))
     for round_ in range(0, 5000, 50):
         method.send(state, Gradient(np.ones(1), np.zeros(1)), 0.1, round_, own)
     assert state.table.entries[1, 0] < 0.1  # what others make up for
     assert state.estimate.of_steps == 1.0
-    assert method.encoding(state).weights == pytest.approx(1.0, rel=0.01)  # with others silent: the shard is its own
+    assert method.encoding(state).weights == pytest.approx(1 / 3, rel=0.01)  # as if it had finished every round
 
 
 class Counting(Goco):
@@ -265,8 +267,8 @@ def test_method_without_gradients_in_some_rounds_is_refused():
         AdaptiveWeights(EveryOther(), "coverage", "recent", 3)
 
 
-def started(worker, n_workers=3, kind="live"):
-    method = AdaptiveWeights(Goco(), "coverage", kind, n_workers)
+def started(worker, n_workers=3, kind="live", silence=None):
+    method = AdaptiveWeights(Goco(), "coverage", kind, n_workers, silence=silence)
     place = WorkerContext(worker, n_workers, (), None, np.ones((n_workers, 2), dtype=bool), n_workers)
     return method, method.start(np.zeros(1), place)
 

@@ -83,15 +83,9 @@ def test_combinations_without_events_converge_to_the_result_of_statsmodels(train
 
 
 @pytest.mark.medium
-@pytest.mark.variants("all")
-@pytest.mark.parametrize("solver", [4, 5])
-def test_a_run_with_infinite_coefficients_replays_with_the_steps_of_its_solver(session, trained, monkeypatch, solver):
-    with monkeypatch.context() as earlier:
-        earlier.setattr("goco_mpi.record.software.SOLVER_VERSION", solver)
-        earlier.setattr("goco_mpi.linear.problem.Problem.follows_infinity", solver == 4)
-        session.from_root(lambda: orders().to_csv("t.csv", index=False))
-        tables = {"data": {"source": "t.csv", "target": "y"}, "model": {"kind": "poisson"}}
-        goco.train(tables | {"rounds": 15}, out="out")
+def test_a_run_with_infinite_coefficients_replays(session, trained):
+    session.from_root(lambda: orders().to_csv("t.csv", index=False))
+    goco.train({"data": {"source": "t.csv", "target": "y"}, "model": {"kind": "poisson"}, "rounds": 15}, out="out")
     assert replay(read_run(Path("out"))).agrees
 
 

@@ -8,7 +8,6 @@ from resumed_runs import resumed_in
 from resumption import leave_only
 
 from goco_mpi import train
-from goco_mpi.linear.problem import Problem
 from goco_mpi.pieces.slices import Slices
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.observer import Observer
@@ -153,18 +152,6 @@ def test_edition_2_stores_a_finished_model_once(session, out, edition):
     np.testing.assert_array_equal(read_result_params(out), stored[0])
     assert train({**TABLES, "rounds": 1}, warm_start=out).history[0]["loss"] == pytest.approx(result.fun, rel=1e-12)
     assert train({**TABLES, "edition": edition}, out=out, resume=True).x == pytest.approx(result.x, rel=1e-12)
-
-
-def test_a_run_of_solver_3_replays_with_its_plan(session, out, monkeypatch):
-    monkeypatch.setattr("goco_mpi.linear.solvers.hessian_plan.ROUND_WORK", 0.0)
-    monkeypatch.setattr("goco_mpi.linear.solvers.hessian_plan.MIN_HEAD", 8)
-    with mock.patch.object(Problem, "has_earlier_steps", True):
-        train({**TABLES, "rounds": 12}, out=out)
-    if session.rank == 0:
-        run = read_run(out)
-        assert not replay(run).agrees
-        run.run["environment"]["solver"] = 3
-        assert replay(run).agrees
 
 
 @pytest.mark.parametrize(("kind", "seed"), [("logistic", 1), ("softmax", 0)])

@@ -106,7 +106,3 @@ def test_a_given_learning_rate_holds_for_slow_ranks(preconditioned):
     configs = [experiment(table, "synthetic_regression", "least_squares", **options) for table in (slow(), slow(0))]
     calm, late = (simulate_in_time(config, 1).outcome.stacked_params for config in configs)
     np.testing.assert_array_equal(late, calm)
-
-
-def test_earlier_runs_keep_their_rates():
-    assert lay_out(experiment(slow(0), rates="stated"), 1, rates_version=1).completion_rates.tolist() == [0.1]

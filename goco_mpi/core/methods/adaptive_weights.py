@@ -64,15 +64,12 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         Of the weights of a worker that finishes every gradient. Infinite for a given learning rate.
     max_first_growth : float, optional
         The same at the first learning rate, for a `StepLimit`.
-    takes_over : bool
-        Whether the rate of a worker is 0 as soon as it is silent (`goco_mpi.core.attendance`).
-    lasts : bool
-        Whether a gradient also counts in the next round if the worker skips that, as its neighbours then mix its
-        message again. Otherwise the shards of workers that are half as fast would get twice their weight.
     news_rounds : int
         Further rounds that the rate of a worker may need to arrive, as a schedule does not use all edges in each round.
     silence : Silence, optional
-        Replaces the three rules before it, which serve ``push_sum`` and the replays of earlier releases.
+        Finds the silent workers, in place of ``news_rounds``. Methods that restart, such as ``push_sum``, have none.
+        The rate of a worker then fades without news, and a ``recent`` one is 0 as soon as the worker is silent
+        (`goco_mpi.core.attendance`).
 
     Raises
     ------
@@ -88,8 +85,6 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         n_workers: int,
         max_growth: float = np.inf,
         max_first_growth: float | None = None,
-        takes_over: bool = False,
-        lasts: bool = False,
         news_rounds: int = 0,
         silence: Silence | None = None,
     ) -> None:
@@ -104,8 +99,6 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         self._kind = kind
         self._max_growth = max_growth
         self._max_first_growth = max_first_growth
-        self._takes_over = takes_over
-        self._lasts = lasts
         self._news_rounds = news_rounds
         self._silence = silence
         self._table_size = 2 * n_workers
@@ -153,15 +146,16 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
             silent = self._silence.found(state.table, state.context.worker, state.round + 1)
             return np.where(silent, 0.0, known), silent
         present = completion_rates.present(self._kind, known, said + self._news_rounds, state.round)
-        if self._takes_over:
+        if self._kind == "recent":
             present[is_silent(said + self._news_rounds, state.round)] = 0.0
         return present, np.zeros(len(present), dtype=bool)
 
     def _n_repeats(self, round_: int) -> int:
-        """Return in how many skipped rounds a gradient counts again."""
-        if self._silence is not None:
-            return self._silence.n_repeats(round_)
-        return 1 if self._lasts else 0
+        """Return in how many skipped rounds a gradient counts again, as the neighbours mix its message again.
+
+        Otherwise the shards of workers that are half as fast would get twice their weight.
+        """
+        return 1 if self._silence is None else self._silence.n_repeats(round_)
 
     def lose(self, state: AdaptiveWeightsState, context: WorkerContext, alive: NDArray[np.bool_]) -> None:
         """Make up for failed workers, and let the inner method continue without them."""

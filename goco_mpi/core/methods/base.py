@@ -65,8 +65,6 @@ class WorkerContext:
         In a simulation: the problem with the pieces of all workers.
     grid : Grid, optional
         The groups and hops of exact GOCO.
-    rates_version : int
-        See `goco_mpi.core.stragglers.RATES_VERSION`. Methods treat all versions from 3 on alike.
     """
 
     worker: int
@@ -82,7 +80,6 @@ class WorkerContext:
     holders: PieceHolders | None = None
     problem: Problem | None = None
     grid: Grid | None = None
-    rates_version: int = 3
 
     @functools.cached_property
     def terms(self) -> Problem | CustomProblem:

@@ -20,10 +20,8 @@ if TYPE_CHECKING:
     from goco_mpi.linear.standard_errors import ErrorPlan
     from goco_mpi.pieces.sums import Sums
 
-SOLVER_VERSION = 6
-"""Recorded with each run. It rises when the solver takes other steps, as older runs then cannot be replayed."""
 STATE_VERSION = 6
-"""Recorded, too. It rises when checkpoints store other fields."""
+"""Recorded with each run. It rises when checkpoints store other fields."""
 
 
 class LbfgsOptions(MethodOptions, frozen=True):

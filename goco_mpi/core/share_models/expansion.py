@@ -68,19 +68,10 @@ class Reach(NamedTuple):
     size : float
     origin : Point or None
         The point from whose outputs it counts, if not from those of the earlier expansion.
-    is_plain : bool
-        For the replay of runs of release 0.2.0: the same limit holds for all rows and classes, and a Hessian may be
-        from a sample while rows are held back.
     """
 
     size: float
     origin: Point | None = None
-    is_plain: bool = False
-
-    def nearest(self, objective: Objective, outputs: Array, earlier: Array, size: float) -> Array:
-        """Return `Objective.nearest` by these rules."""
-        kind = Objective if self.is_plain and objective.n_outputs > 1 else type(objective)
-        return kind.nearest(objective, outputs, earlier, size)
 
 
 class _Terms(NamedTuple):
@@ -145,7 +136,7 @@ def expand(
     yield from in_waves(of_part, range(len(parts)), lambda _, found: terms.append(found))
     zeros = np.zeros(anchor.table.shape)
     loss, distance = sum(own.loss for own in terms), sum(own.distance for own in terms)
-    if distance > loss and not reach.is_plain:  # the error of a sample grows with the distance of held rows
+    if distance > loss:  # the error of a sample grows with the distance of held rows
         fraction = 1.0
     hessian = yield from next_hessian(objective, parts, earlier.hessian, [own.curved_at for own in terms], fraction)
     model = Model(
@@ -176,7 +167,7 @@ def _terms(
         gradient[matrix.columns] = matrix.pull_back(wanted)[0]
         return _Terms(before, curved_at, loss, distance, gradient, slope)
     outputs = _moved(objective, rows, wanted, before, reach)
-    curved_at = _curved_at(objective, rows, outputs, before, curved_at, reach)
+    curved_at = _curved_at(objective, rows, outputs, before, curved_at)
     residuals = outputs.copy()
     loss = GradientPass.weigh(objective, residuals, rows)
     gradient[matrix.columns] = matrix.pull_back(residuals)[0]
@@ -207,8 +198,8 @@ def _moved(objective: Objective, rows: WeightedRows, wanted: Array, before: Arra
     A row whose curvature has fallen by the factor exp(r) since its first output has at least the reach r. An outlier so
     doubles its distance with each model, and on its way back it stops where its curvature returns.
     """
-    outputs = reach.nearest(objective, wanted, before, reach.size)
-    if reach.size and not reach.is_plain and len(far := np.flatnonzero((outputs != wanted).any(axis=1))):
+    outputs = objective.nearest(wanted, before, reach.size)
+    if reach.size and len(far := np.flatnonzero((outputs != wanted).any(axis=1))):
         ends = objective.first_outputs(rows.targets)[far], before[far]
         first, now = (objective.curvatures(objective.shaped(own), rows.targets[far]) for own in ends)
         falls = np.minimum(np.log(first / now), MAX_REACH).reshape(len(far), -1)
@@ -216,11 +207,9 @@ def _moved(objective: Objective, rows: WeightedRows, wanted: Array, before: Arra
     return outputs
 
 
-def _curved_at(
-    objective: Objective, rows: WeightedRows, outputs: Array, before: Array, earlier: Array, reach: Reach
-) -> Array:
+def _curved_at(objective: Objective, rows: WeightedRows, outputs: Array, before: Array, earlier: Array) -> Array:
     """Return the outputs at which the curvatures are set: the ``earlier`` array if no row has moved by over `KEEP`."""
-    has_moved = (reach.nearest(objective, outputs, earlier, KEEP) != outputs).any(axis=1, keepdims=True)
+    has_moved = (objective.nearest(outputs, earlier, KEEP) != outputs).any(axis=1, keepdims=True)
     if not has_moved.any():
         return earlier
     curved_at = np.where(has_moved, outputs, earlier)

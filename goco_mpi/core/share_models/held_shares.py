@@ -67,7 +67,7 @@ class HeldShares:
         self.shape = objective.n_features, objective.n_outputs
         self.has_intercept = self.problem.intercept and objective.penalty.is_free(-1)
         self._places = {shard: place for place, shard in enumerate(context.shards)}
-        self._is_warm, self._has_plain_reach = is_warm, context.rates_version < 3
+        self._is_warm = is_warm
         self._expansions: dict[int, tuple[Expansion, int]] = {}
         self._inverse: Inverse | None = None
         self.n_unfinished = 0
@@ -108,10 +108,7 @@ class HeldShares:
         """
         (earlier, last_round), newest = self._expansions.get(share, (None, -2)), table.get(share)
         reach = Reach(REACH if has_point else MAX_REACH * self._is_warm)
-        if self._has_plain_reach:  # it grew with the rounds since this rank's last model; a warm start counted ten
-            n_rounds = max(round_ - (-1 - 10 * self._is_warm if earlier is None else last_round), 1)
-            reach = Reach(REACH * n_rounds * (has_point or self._is_warm), is_plain=True)
-        elif newest is not None and self.round_of(newest.stamp) > last_round and newest.distance <= newest.loss:
+        if newest is not None and self.round_of(newest.stamp) > last_round and newest.distance <= newest.loss:
             reach = Reach(reach.size, None if self.problem.objective.quadratic else newest.anchor)
         return Turn(self, share, point, round_, reach, is_far, table, earlier)
 

@@ -125,7 +125,7 @@ def check_curvature(
     n_allowed = MAX_FAILED_CHECKS
     if is_intercept and ratios[-1] > MAX_OVERESTIMATE_OF_ROUGH:
         n_allowed = 1
-    elif 0.0 < of_curved.max() <= limit and not problem.follows_infinity:
+    elif 0.0 < of_curved.max() <= limit:
         n_allowed = 0
     return (yield from agreed((column, named, n_allowed)))
 

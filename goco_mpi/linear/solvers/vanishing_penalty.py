@@ -32,7 +32,7 @@ def with_vanishing_penalty(state: LbfgsState, problem: Problem, means: Callable[
     The ``means`` are those of `goco_mpi.linear.problem.columns_with_means`.
     """
     objective, columns = problem.objective, state.columns
-    if not n_outcomes(objective) or problem.is_on_path or problem.follows_infinity:
+    if not n_outcomes(objective) or problem.is_on_path:
         return state
     strength = yield from agreed(STRENGTH * _curvature(problem, columns) * columns.weight / columns.n_rows)
     if not state.l2.max() < strength:
