@@ -122,7 +122,7 @@ setup-torch: $(READY)
 	@$(PIP) '$(TORCH)' 'lightning<2.7'
 
 test-torch: setup-torch
-	$(PYTEST) -q -m "not mpi" $(CHOICE) tests/torch_modules goco_mpi/torch; serial=$$?; \
+	$(PYTEST) -q -m "not mpi" $(CHOICE) tests/torch_modules goco_mpi/torch tests/docs/test_signatures.py; serial=$$?; \
 	  tests/support/keep_going.sh $(LIMIT) $(MPIEXEC) -n 3 env $(PYTEST) --only-mpi -q $(CHOICE) tests/torch_modules && test $$serial = 0
 	$(PYTEST) -q --goco-mpiexec='$(MPIEXEC)' tests/docs/test_blocks.py -k 'readers and (torch or own-model)'
 

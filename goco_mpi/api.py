@@ -38,7 +38,7 @@ __all__ = ["Callback", "Result", "minimize", "train"]
 class Callback(Protocol):
     """A function that is called on each rank after each of its rounds."""
 
-    def __call__(self, round_: int, x: NDArray[np.float64]) -> object:
+    def __call__(self, round_: int, x: "NDArray[np.float64]") -> object:
         """Take the number of the next round and this rank's parameters, which must not be stored or changed.
 
         Raise StopIteration to stop the run on all ranks.
@@ -46,13 +46,13 @@ class Callback(Protocol):
 
 
 def train(
-    config: RunConfig | Mapping[str, Any] | str | Path,
+    config: "RunConfig | Mapping[str, Any] | str | Path",
     *,
     overrides: Sequence[str] = (),
-    comm: MPI.Intracomm | None = None,
+    comm: "MPI.Intracomm | None" = None,
     ranks: int | None = None,
     callback: Callback | None = None,
-    observers: Sequence[Observer] = (),
+    observers: "Sequence[Observer]" = (),
     out: str | Path | None = None,
     force: bool = False,
     resume: bool = False,
@@ -124,7 +124,7 @@ def train(
 
         memory = session.size * session.rank_memory()
 
-        def prepare() -> tuple[RunConfig, bool]:
+        def prepare() -> "tuple[RunConfig, bool]":
             given = _resolve(config, overrides, verbose)
             resumed = Path(out) if out is not None and resume else None
             resolved = experiment_of_job(given, session.hosts, memory, resumed, verbose)
@@ -160,13 +160,13 @@ def train(
 
 
 def minimize(
-    objective: ShardObjective,
-    x0: NDArray[np.float64],
+    objective: "ShardObjective",
+    x0: "NDArray[np.float64]",
     *,
     shards: Sequence[Any],
     placement: str | Mapping[str, Any] | None = None,
     topology: str | Mapping[str, Any] | None = None,
-    comm: MPI.Intracomm | None = None,
+    comm: "MPI.Intracomm | None" = None,
     callback: Callback | None = None,
     **tables: Any,
 ) -> Result:
@@ -258,12 +258,12 @@ def minimize(
 
 @contextlib.contextmanager
 def _run_session(
-    comm: MPI.Intracomm | None,
+    comm: "MPI.Intracomm | None",
     ranks: int | None = None,
     ends_process: bool = False,
     out: str | Path | None = None,
     resume: bool = False,
-) -> Iterator[tuple[Session, StopSignals]]:
+) -> "Iterator[tuple[Session, StopSignals]]":
     """Yield the session of a run, in which a thread answers for a busy rank, and the signals that stop it."""
     from goco_mpi.mpi.membership import exit_hooks
     from goco_mpi.mpi.membership.own_signs import own
@@ -284,8 +284,8 @@ def _run_session(
 
 
 def _obey_limits(
-    session: Session, config: RunConfig, has_shutdown_s: bool, signals: StopSignals, stop_file: Path | None
-) -> StopRequests:
+    session: "Session", config: "RunConfig", has_shutdown_s: bool, signals: "StopSignals", stop_file: Path | None
+) -> "StopRequests":
     """Let all waits of a run follow ``[stop]``; return the requests."""
     from goco_mpi.mpi.membership import exit_hooks
     from goco_mpi.mpi.membership.presence import answers
@@ -306,13 +306,13 @@ def _obey_limits(
 
 
 def _check_arguments(
-    objective: ShardObjective,
-    x0: NDArray[np.float64],
+    objective: "ShardObjective",
+    x0: "NDArray[np.float64]",
     shards: Sequence[Any],
     placement: str | Mapping[str, Any] | None,
     topology: str | Mapping[str, Any] | None,
     tables: Mapping[str, Any],
-) -> tuple[RunConfig, NDArray[np.float64]]:
+) -> "tuple[RunConfig, NDArray[np.float64]]":
     """Check the arguments of `minimize`; return the experiment and the first parameters."""
     start = _start_vector(x0)
     for name in ("loss", "gradient"):
@@ -337,8 +337,8 @@ def _check_arguments(
 
 
 def _resolve(
-    config: RunConfig | Mapping[str, Any] | str | Path, overrides: Sequence[str] = (), verbose: bool = False
-) -> RunConfig:
+    config: "RunConfig | Mapping[str, Any] | str | Path", overrides: Sequence[str] = (), verbose: bool = False
+) -> "RunConfig":
     from goco_mpi.config.own_model_keys import with_checksum
     from goco_mpi.config.reading import parse_config, read_config
     from goco_mpi.config.schema import RunConfig, builtin, to_dict
@@ -354,7 +354,7 @@ def _resolve(
     return with_checksum(parse_config(dict(config)))
 
 
-def _check_out_given(config: RunConfig, out: str | Path | None, resume: bool) -> None:
+def _check_out_given(config: "RunConfig", out: str | Path | None, resume: bool) -> None:
     """Check that checkpoints are only used with a run directory, beside which they are written."""
     if out is None and (resume or config.checkpoint.every is not None or config.checkpoint.every_s is not None):
         raise InputError("[checkpoint] and resume need a run directory. Got out = None. Use train(..., out=...).")
@@ -374,7 +374,7 @@ def _table(name: str, value: str | Mapping[str, Any]) -> dict[str, Any]:
     return dict(value)
 
 
-def _start_vector(x0: NDArray[np.float64]) -> NDArray[np.float64]:
+def _start_vector(x0: "NDArray[np.float64]") -> "NDArray[np.float64]":
     import numpy as np
 
     try:
@@ -387,8 +387,8 @@ def _start_vector(x0: NDArray[np.float64]) -> NDArray[np.float64]:
 
 
 def _custom_objective(
-    objective: ShardObjective, start: NDArray[np.float64], shards: Sequence[Any], layout: Layout, rank: int
-) -> LocalObjective:
+    objective: "ShardObjective", start: "NDArray[np.float64]", shards: Sequence[Any], layout: "Layout", rank: int
+) -> "LocalObjective":
     import numpy as np
 
     from goco_mpi.core.custom_objective import CustomObjective
@@ -411,12 +411,12 @@ class _SharedResult:
     result: Result
 
     def __init__(
-        self, session: Session, signals: StopSignals, config: RunConfig, directory: RunDirectory | None = None
+        self, session: "Session", signals: "StopSignals", config: "RunConfig", directory: "RunDirectory | None" = None
     ) -> None:
         self._session, self._signals, self._config, self._directory = session, signals, config, directory
         self._first: Result | None = None
 
-    def publish(self, outcome: Outcome | None) -> None:
+    def publish(self, outcome: "Outcome | None") -> None:
         """Take the outcome, which only the root has. Collective; it is repeated if ranks are lost meanwhile."""
         from goco_mpi.mpi.run.stacked_params import writable
 

@@ -27,8 +27,8 @@ def standby_sum(
     pieces: Sequence[Any],
     *,
     time_limit_s: float | None = None,
-    comm: MPI.Intracomm | None = None,
-) -> Iterator[Callable[..., NDArray[np.float64]]]:
+    comm: "MPI.Intracomm | None" = None,
+) -> "Iterator[Callable[..., NDArray[np.float64]]]":
     """Add up a function over pieces of data, without waiting for slow ranks. Collective.
 
     Each piece is on two ranks: its owner, and a standby holder, which computes it if the owner is late. Each piece
@@ -95,13 +95,13 @@ def standby_sum(
 
 @contextlib.contextmanager
 def partial_mean(
-    state: NDArray[Any],
+    state: "NDArray[Any]",
     *,
     bfloat16: bool = False,
     out: str | Path | None = None,
     force: bool = False,
-    comm: MPI.Intracomm | None = None,
-) -> Iterator[PartialMeans]:
+    comm: "MPI.Intracomm | None" = None,
+) -> "Iterator[PartialMeans]":
     """Average gradients over the ranks that are ready, without waiting for slow ones. Collective.
 
     It takes the place of an allreduce in a training loop of your own. All ranks that take part in a step get the same
@@ -167,7 +167,7 @@ def partial_mean(
         means.finish()
 
 
-def _leave(session: Session, end: SystemExit, finish: Callable[[], None]) -> None:
+def _leave(session: "Session", end: SystemExit, finish: Callable[[], None]) -> None:
     """Leave the sums of all ranks early: after an error with the whole job, and otherwise with ``finish``."""
     if end.code and session.size > 1:
         session.abort(f"{session.prefix} called sys.exit({end.code!r}).")

@@ -16,7 +16,7 @@ MAX_DENSE_WORKERS = 1024
 """Up to this size all eigenvalues of the dense matrix are computed. Larger matrices stay sparse."""
 
 
-def metropolis(topology: Topology) -> sp.csr_array:
+def metropolis(topology: Topology) -> "sp.csr_array":
     """Return the Metropolis mixing matrix W: w_ij = 1 / (1 + max(deg i, deg j)).
 
     Returns
@@ -46,14 +46,14 @@ def metropolis(topology: Topology) -> sp.csr_array:
     return sp.csr_array(off + sp.diags_array(diagonal))
 
 
-def lazy(matrix: sp.csr_array) -> sp.csr_array:
+def lazy(matrix: "sp.csr_array") -> "sp.csr_array":
     """Return (I + W) / 2, which has no negative eigenvalue."""
     import scipy.sparse as sp
 
     return sp.csr_array((sp.eye_array(matrix.shape[0]) + matrix) / 2.0)
 
 
-def build(kind: str, topology: Topology) -> sp.csr_array:
+def build(kind: str, topology: Topology) -> "sp.csr_array":
     """Build the mixing matrix named ``kind`` (one of ``KINDS``) on ``topology``.
 
     A topology with a schedule has its own matrix: the product of a period.
@@ -86,7 +86,7 @@ def weights_of(kind: str, topology: Topology, worker: int) -> NDArray[np.float64
     return weights / 2.0 if kind == "lazy_metropolis" else weights
 
 
-def spectral_gap(matrix: sp.csr_array) -> float:
+def spectral_gap(matrix: "sp.csr_array") -> float:
     """Return 1 - max(abs lambda_2, abs lambda_n).
 
     With a gap of 1, one round gives every worker the mean. With a gap of 0 the workers never agree.
@@ -123,7 +123,7 @@ def spectral_gap(matrix: sp.csr_array) -> float:
     return float(1.0 - abs(value[0]))
 
 
-def laplacian_norm(matrix: sp.csr_array) -> float:
+def laplacian_norm(matrix: "sp.csr_array") -> float:
     """Return ||I - W||, the largest eigenvalue of I - W: between 0 and 2.
 
     Parameters

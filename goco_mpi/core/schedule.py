@@ -65,7 +65,7 @@ class Schedule:
         """Return the weights that a worker gives to its neighbours in each round, shape (period, degree)."""
         return np.array([[links.get((j, worker), 0.0) for j in neighbors] for links in self.rounds])
 
-    def product(self) -> sp.csr_array:
+    def product(self) -> "sp.csr_array":
         """Return the mixing matrix of a whole period.
 
         Examples

@@ -47,29 +47,29 @@ class Observer:
     needs_loss = False
     needs_params = True
 
-    def start(self, rank: Rounds) -> None:
+    def start(self, rank: "Rounds") -> None:
         """Is called before the first round."""
 
-    def before_round(self, rank: Rounds) -> None:
+    def before_round(self, rank: "Rounds") -> None:
         """Is called before the gradient of a round begins."""
 
-    def before_send(self, rank: Rounds) -> None:
+    def before_send(self, rank: "Rounds") -> None:
         """Is called before the rank takes its local step and sends its vector."""
 
-    def before_mix(self, rank: Rounds) -> None:
+    def before_mix(self, rank: "Rounds") -> None:
         """Is called after the wait, before the rank mixes the vectors that have arrived."""
 
-    def after_round(self, rank: Rounds) -> None:
+    def after_round(self, rank: "Rounds") -> None:
         """Is called after mixing.
 
         ``rank.last`` describes the exchange. ``rank.round`` is the next round, or still the same one if the exchange
         was in the middle of a gradient.
         """
 
-    def poll(self, rank: Rounds) -> None:
+    def poll(self, rank: "Rounds") -> None:
         """Is called between rounds, between the blocks of a gradient and in long sums, to check for a stop."""
 
-    def finish(self, rank: Rounds) -> None:
+    def finish(self, rank: "Rounds") -> None:
         """Is called after the last round."""
 
     def state_dict(self) -> dict[str, Any]:
@@ -88,10 +88,10 @@ class CallAfterRound(Observer):
     function : callable (round, params) -> object
     """
 
-    def __init__(self, function: Callable[[int, NDArray[np.float64]], object]) -> None:
+    def __init__(self, function: "Callable[[int, NDArray[np.float64]], object]") -> None:
         self._function = function
 
-    def after_round(self, rank: Rounds) -> None:
+    def after_round(self, rank: "Rounds") -> None:
         """Call the function, but not for a step that only listens: the round's own step follows it."""
         if rank.last.only_listened:
             return

@@ -81,7 +81,7 @@ class Result:
         The hosts of the ranks that did not answer at the end. No further call of MPI may need these ranks.
     """
 
-    x: NDArray[np.float64]
+    x: "NDArray[np.float64]"
     fun: float
     nit: int
     n_rounds: int
@@ -92,7 +92,7 @@ class Result:
     history: list[dict[str, Any]]
     ranks: list[dict[str, Any]]
     problem: str | None = None
-    stacked_params: NDArray[np.float64] | None = None
+    stacked_params: "NDArray[np.float64] | None" = None
     record: dict[str, Any] | None = None
     converged: bool | None = None
     test_score: float | None = None
@@ -102,7 +102,7 @@ class Result:
     absent: dict[int, str] = field(default_factory=dict)
 
 
-def _n_steps(config: RunConfig, outcome: Outcome) -> int:
+def _n_steps(config: "RunConfig", outcome: "Outcome") -> int:
     """Return the steps of the fastest rank. A slow rank that listens before it sends can take two in a round."""
     from goco_mpi.core.methods.goco import age_grows
 
@@ -110,7 +110,7 @@ def _n_steps(config: RunConfig, outcome: Outcome) -> int:
     return int(min(most, outcome.history[-1]["round"]) if age_grows(config.method) else most)
 
 
-def result_of(config: RunConfig, outcome: Outcome) -> Result:
+def result_of(config: "RunConfig", outcome: "Outcome") -> Result:
     """Return the part of a result that is the same on every rank."""
     from goco_mpi.record.endings import ASKED_TO_STOP
     from goco_mpi.record.problems import absence_text, has_diverged, is_proven, left_out_text
@@ -160,7 +160,7 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
     )
 
 
-def after_loss(result: Result, later: Outcome) -> Result:
+def after_loss(result: Result, later: "Outcome") -> Result:
     """Return a result with the ranks of a later outcome, which lacks shards and so cannot judge the parameters."""
     from goco_mpi.record.problems import absence_text
 

@@ -74,7 +74,7 @@ class DataParallel:
         bfloat16: bool = False,
         out: str | Path | None = None,
         force: bool = False,
-        comm: MPI.Intracomm | None = None,
+        comm: "MPI.Intracomm | None" = None,
     ) -> None:
         from goco_mpi.mpi.mean.partial_means import PartialMeans
         from goco_mpi.mpi.session import Session

@@ -86,7 +86,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         dataset: Sized,
         replicas: int = 2,
         seed: int = 0,
-        comm: MPI.Intracomm | None = None,
+        comm: "MPI.Intracomm | None" = None,
         shards: str | None = None,
     ) -> None:
         check_range("replicas", replicas, 1, 2**31)
@@ -390,7 +390,7 @@ class SamplerProgress:
         sampler._continue_in(max(state["epoch"], sampler._epoch))
 
 
-def compare_samplers(session: Session, samplers: Sequence[Sampler], module: torch.nn.Module) -> list[str]:
+def compare_samplers(session: "Session", samplers: Sequence[Sampler], module: torch.nn.Module) -> list[str]:
     """Compare the datasets of attached samplers between the ranks; return notices for the user. Collective.
 
     Raises

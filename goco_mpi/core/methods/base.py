@@ -79,7 +79,7 @@ class WorkerContext:
     seed: int = 0
     holders: PieceHolders | None = None
     problem: Problem | None = None
-    grid: Grid | None = None
+    grid: "Grid | None" = None
 
     @functools.cached_property
     def terms(self) -> Problem | CustomProblem:

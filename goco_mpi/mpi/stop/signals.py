@@ -43,7 +43,7 @@ class _Unhandled(NamedTuple):
 
 
 _unhandled: list[_Unhandled] = []
-_replaced: list[dict[signal.Signals, tuple[signal._HANDLER, signal._HANDLER]]] = []
+_replaced: "list[dict[signal.Signals, tuple[signal._HANDLER, signal._HANDLER]]]" = []
 """For each `StopSignals` whose handlers are in place: its own handler of each signal, and the one before."""
 _forking = threading.local()
 
@@ -80,7 +80,7 @@ def _has_prompt() -> bool:
     return hasattr(sys, "ps1")
 
 
-def _is_default(number: signal.Signals, handler: signal._HANDLER) -> bool:
+def _is_default(number: signal.Signals, handler: "signal._HANDLER") -> bool:
     """Return whether the program has not chosen this handler. A shell ignores SIGINT for a job in the background."""
     if number == signal.SIGINT:
         return handler in (signal.SIG_DFL, signal.SIG_IGN, signal.default_int_handler)
@@ -169,7 +169,7 @@ class StopSignals:
             if callable(handler := self._previous[number]) and not _is_default(number, handler):
                 handler(number, sys._getframe(1))
 
-    def share(self, ranks: Ranks) -> None:
+    def share(self, ranks: "Ranks") -> None:
         """Learn the signals of all ranks, so that all exit or none. A handler on one rank counts. Collective."""
         if not self._ignore_afterwards:
             self._shared = [one for of_rank in ranks.gather(self._own()) for one in of_rank]
