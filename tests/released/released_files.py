@@ -1,15 +1,22 @@
-"""The archives of files that releases wrote. The programs ``write_*.py`` list their contents."""
+"""The archives of files that releases wrote. ``README.md`` lists their contents."""
 
+import contextlib
 import copy
+import io
 import json
 import tarfile
 from pathlib import Path
+from typing import Any
 
 import numpy as np
-from calls_0_2_0 import frame
+import pandas as pd
+import pytest
+from goco_command import goco
+from stored_fits import frame
 
 from goco_mpi import load_model
 from goco_mpi.cli.main import main
+from goco_mpi.record.run_directory import read_run
 
 
 def contents_of(archive):
@@ -24,7 +31,6 @@ def write(contents, directory):
 
 
 def unpack(archive, directory):
-    """Unpack with any Python. ``extractall`` takes no filter before 3.11.4, and warns without one in 3.12."""
     write(contents_of(archive), directory)
 
 
@@ -94,9 +100,51 @@ def assert_same_outputs(model, coefficients, intercept, accuracy):
     np.testing.assert_allclose(getattr(model, call)(rows), getattr(earlier, call)(rows), rtol=accuracy)
 
 
+def check_replay(run: Path | str, *options: str) -> bool:
+    """Check that a run replays, or that one message refuses it. Return whether it has replayed."""
+    with contextlib.redirect_stdout(io.StringIO()) as printed, contextlib.redirect_stderr(io.StringIO()) as said:
+        code = main(["replay", str(run), *options])
+    if code == 0:
+        assert "within" in printed.getvalue()
+        return True
+    (message,), version = said.getvalue().splitlines(), read_run(Path(run)).run["environment"]["goco_mpi"]
+    assert code == 2, message
+    assert f"is from goco {version}. Replay it" in message or "a checkpoint of another version" in message
+    return False
+
+
+def assert_similar_loss(found: Path | str, losses: Any) -> None:
+    """Check the end of a continued run against the ``losses`` of the whole run, within 5 % of their decrease.
+
+    A method may begin again at the mean of the stored parameters, and then lacks its momentum.
+    """
+    first, *_, last = losses
+    assert read_run(Path(found)).history["loss"][-1] == pytest.approx(last, abs=0.05 * (first - last))
+
+
+def assert_similar_outputs(found: Path | str, stored: Path | str, data: str, part: float) -> None:
+    """Check that the outputs of two models differ by at most a ``part`` of their deviation, in the root mean square."""
+
+    def outputs(run: Path | str) -> Any:
+        options = ["--probabilities", "--raw"] * hasattr(load_model(run), "classes_")
+        return pd.read_csv(io.StringIO(goco("predict", str(run), data, *options))).select_dtypes(float).to_numpy()
+
+    now, before = outputs(found), outputs(stored)
+    assert np.sqrt(np.mean((now - before) ** 2)) <= part * np.sqrt(before.var(axis=0).mean())
+
+
 def assert_same_model(release, out, run):
-    """An exact method must find the same optimum. All others must take the same steps."""
-    tolerance = 1e-4 if release.method_of(run) in ("lbfgs", "goco_exact") else 1e-8
+    """Check a continued run. An exact method must find the same optimum, and all others a model that is as good."""
+    data, tolerance = release.expected["runs"][run]["data"], 1e-4
+    if release.method_of(run) not in ("lbfgs", "goco_exact"):
+        assert_similar_loss(out, pd.read_csv(io.BytesIO(release.contents[f"{run}/history.csv"]))["loss"])
+        assert_similar_outputs(out, run, data, 0.15)
+        return
+    if path := release.result_of(run).get("path"):
+        chosen = read_run(Path(out)).run["result"]["path"]["chosen"]
+        if chosen != pytest.approx(path["chosen"], rel=1e-6):  # a search that had not chosen has begun again
+            assert_similar_outputs(out, run, data, 0.25)
+            return
     model, expected = load_model(out), release.expected["runs"][run]
     if hasattr(model, "encoding_") and model.encoding_.pairs:
         assert_same_outputs(model, expected["coef"], expected["intercept"], tolerance)

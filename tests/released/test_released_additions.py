@@ -1,4 +1,4 @@
-"""The dispersion, the node speeds and the claim that 0.5.0 has stored. ``write_additions_0_5_0.py`` lists the files."""
+"""The dispersion, the node speeds and the claim that 0.5.0 has stored."""
 
 import time
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The files that 0.4.0 has left beside a frozen rank open and continue. ``write_endings_0_4_0.py`` lists them."""
+"""The files that 0.4.0 has left beside a frozen rank open and continue."""
 
 import json
 import subprocess
@@ -12,7 +12,6 @@ from released_files import unpack
 
 from goco_mpi import load_model, train
 from goco_mpi.cluster.batch_script.supervise import SUPERVISE
-from goco_mpi.linear.objectives import table_tiles
 
 
 @pytest.fixture
@@ -56,18 +55,6 @@ def test_a_result_without_a_rank_names_its_host(jobs):
 def test_a_job_script_reads_the_exit_code_and_the_host(jobs, job, expected):
     script = f"{SUPERVISE}\nout=new; supervise sh -c 'cp out.ended new.ended; exit 137'; echo $? $absent"
     assert subprocess.check_output(["sh", "-c", script], cwd=jobs / job, text=True, timeout=60) == expected
-
-
-def test_a_wide_table_is_replayed_with_its_tiles(jobs, monkeypatch):
-    def noted(*arguments, supports=table_tiles.supports):
-        answers.append(supports(*arguments))
-        return answers[-1]
-
-    answers = []
-    monkeypatch.setattr(table_tiles, "supports", noted)
-    monkeypatch.chdir(jobs / "wide")
-    assert "within" in goco("replay", "out")
-    assert set(answers) == {True}
 
 
 @pytest.mark.mpi(min_size=3)

@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
-from released_files import FIRST, check_predictions
+from released_files import FIRST, check_predictions, check_replay
 from sklearn.base import clone
 
 from goco_mpi.cli.main import main
@@ -48,14 +48,8 @@ def test_old_runs_give_a_page_and_a_timeline():
 
 @pytest.mark.variants(10)
 @pytest.mark.parametrize("run", FIRST.runs)
-def test_an_old_run_replays_unless_its_solver_was_replaced(run, capsys):
-    code = main(["replay", run])
-    printed = "".join(capsys.readouterr())
-    if FIRST.method_of(run) == "lbfgs" and "another version of the solver" in printed:
-        assert not any(word in printed for word in ("damaged", "were changed", "beyond"))
-    else:
-        assert code == 0, printed
-        assert "within" in printed
+def test_the_replay_of_an_old_run_is_refused(run):
+    assert not check_replay(run)
 
 
 def test_an_old_job_can_be_watched(capsys):

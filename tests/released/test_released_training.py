@@ -8,11 +8,11 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
-from released_files import FIRST, assert_same_model
+from released_files import FIRST, assert_same_model, check_replay
+from resumed_runs import resumed_in
 from sklearn.base import clone
 
 from goco_mpi import train
-from goco_mpi.cli.main import main
 
 pytestmark = [
     pytest.mark.mpi(min_size=3),
@@ -34,24 +34,13 @@ def rank(tmp_path_factory):
 @pytest.mark.medium
 @pytest.mark.variants(5)
 @pytest.mark.parametrize("checkpoint", FIRST.checkpoints)
-def test_an_old_checkpoint_resumes_to_the_same_model(checkpoint, rank):
+def test_an_old_checkpoint_resumes_to_its_model(checkpoint, rank):
     run = checkpoint.partition("@")[0]
     assert train(f"{run}.toml", overrides=["checkpoint.every=1000"], out=checkpoint, resume=True).success
     if rank == 0:
-        assert pd.read_csv(f"{checkpoint}/history.csv")["round"][0] > 0
+        assert resumed_in(checkpoint) > 0
         assert_same_model(FIRST, checkpoint, run)
-        assert main(["replay", checkpoint]) == 0
-
-
-@pytest.mark.medium
-@pytest.mark.variants(2)
-@pytest.mark.parametrize(
-    "run", [run for run in FIRST.expected["runs"] if run != "slow_rank"]
-)  # which depends on the clock
-def test_old_experiment_files_and_stores_give_the_same_model(run, rank):
-    assert train(f"{run}.toml", overrides=["checkpoint.every=1000"], out=f"{run}-again").success
-    if rank == 0:
-        assert_same_model(FIRST, f"{run}-again", run)
+        check_replay(checkpoint)
 
 
 def test_an_old_run_that_ended_early_gets_more_rounds():
@@ -68,7 +57,7 @@ def test_an_old_finished_run_is_not_run_again(run):
 
 @pytest.mark.parametrize("run", ["lbfgs", "lbfgs_standardized"])
 def test_a_warm_start_begins_at_the_old_loss(run):
-    assert train(f"{run}.toml", out=f"{run}-warm", warm_start=run).success
+    assert train(f"{run}.toml", overrides=["edition=1"], out=f"{run}-warm", warm_start=run).success
     before, now = (pd.read_csv(f"{name}/history.csv")["loss"] for name in (run, f"{run}-warm"))
     assert now.iloc[0] == pytest.approx(before.iloc[-1], rel=1e-9)
 

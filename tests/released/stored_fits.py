@@ -1,20 +1,10 @@
-"""Calls and experiment files whose results version 0.2.0 has recorded. They read the files of its archive.
+"""The fits whose pickles and directories the releases from 0.2.0 on have stored. They read the files of an archive."""
 
-Wrong results of that version are left out. These are the default folds of `RidgeCV` and of files with classes, the
-default ranges of L2 paths, ``score`` and ``best_score_`` after a choice, and the mean of ranks that are far apart.
-"""
-
-import json
 import sys
-import tomllib
-from collections.abc import Callable
-from functools import partial
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
 import pandas as pd
-from goco_command import goco
 from sklearn.datasets import load_svmlight_file
 from sklearn.model_selection import GroupKFold
 
@@ -73,11 +63,16 @@ class Fit(NamedTuple):
         arrays = {key: frame()[name][:8] for key, name in self.arguments.items() if key in OFFSETS}
         arguments = {} if self.form == "with offsets" else arrays
         found = {name: getattr(model, name) for name in ATTRIBUTES if hasattr(model, name)}
-        if self.kind == "LogisticRegressionCV":  # it also has the names of scikit-learn 1.10, if that is installed
+        if self.kind == "LogisticRegressionCV":  # it has these names only in some releases
             found = {name: value for name, value in found.items() if not name.startswith("alpha")}
         calls = [call for call in ("predict", "predict_proba", "transform") if hasattr(model, call)]
         found |= {call: getattr(model, call)(rows, **arguments) for call in calls}
         return {name: np.asarray(value).tolist() for name, value in found.items()}
+
+
+class FitWithErrors(Fit):
+    def described(self, model: Any) -> dict[str, Any]:
+        return super().described(model) | {"errors": np.asarray(model.coef_table()["standard_error"]).tolist()}
 
 
 WEIGHTED = {"sample_weight": "weight"}
@@ -113,51 +108,28 @@ FITS = {
     "parquet": Fit("Ridge", "table", "spent", source=OF_FILE | {"source": "policies.parquet"}),
     "store": Fit("PoissonRegressor", "with offsets", None, source="store"),
 }
-PATH_OF_FILE = Fit("LogisticRegressionCV", "table", "churn", {"Cs": [1e-5, 0.03, 100.0], "cv": 2}, source=OF_FILE)
-DIRECTORIES = {name: FITS[name] for name in ("logistic", "logistic_l1", "logistic_goco", "poisson", "elastic_net_cv")}
-DIRECTORIES["path_of_file"] = PATH_OF_FILE
-"""The fits whose directories are stored. A stopped path keeps its folds, whichever a new one would get."""
-
-
-def simulated(experiment: str, n_ranks: int, *settings: str) -> dict[str, Any]:
-    """Return the parameters of the first and the last rank after a simulation; of a large model every tenth."""
-    changes = [word for setting in settings for word in ("--set", setting)]
-    goco("simulate", experiment, "--ranks", str(n_ranks), "--out", "simulation", "--force", "--quiet", *changes)
-    params = np.load("simulation/params.npy")[[0, -1]]
-    return {"params": params[:, :: 10 if params.shape[1] > 100 else 1].tolist()}
-
-
-def member_of_sweep(sweep: str, number: int) -> dict[str, Any]:
-    out = Path("members", Path(sweep).parent.name)
-    name = goco("sweep", sweep, "--out", str(out), "--member", str(number)).strip()
-    (experiment,) = out.rglob(f"{name}.toml")
-    return simulated(str(experiment), 6, *SHORT)
-
-
-def keys_of(experiment: str) -> dict[str, Any]:
-    """Return the values that the keys of a file get, for one whose data must be downloaded."""
-    config, tables = goco_mpi.read_config(experiment), tomllib.loads(Path(experiment).read_text())
-    names = [(table, key) for table, keys in tables.items() if isinstance(keys, dict) for key in keys]
-    values = {f"{table}.{key}": getattr(getattr(config, table), key) for table, key in names if key != "source"}
-    return json.loads(json.dumps(values))
-
-
-INITS = {
-    "classes": ("--target", "churn"),
-    "counts": ("--target", "visits", "--model", "poisson", "--set", "data.exposure=years"),
-    "numbers": ("--target", "spent"),
-    **{kind: ("--target", "churn", "--method", kind) for kind in ("goco", "goco_exact", "allreduce")},
+CS = {"Cs": [1e-5, 0.03, 100.0], "cv": 2}
+DERIVED = {"bins": {"age": 3, "income": [45.0, 55.0]}, "pairs": [["town", "member"]]}
+FITS |= {
+    "leave_one_out_cv": Fit("RidgeCV", "array", ["spent", "visits"], {"alphas": [1e-3, 1.0, 1e4]}),
+    "by_group_cv": Fit("LassoCV", "array", "spent", {"alphas": ALPHAS, "cv": 2}, {"groups": "age"}),
+    "by_time_cv": Fit("LassoCV", "array", "spent", {"alphas": ALPHAS, "cv": 2}, {"time": "age"}),
+    "scorer_cv": Fit("LogisticRegressionCV", "array", "churn", CS | {"scoring": "neg_brier_score"}),
+    "path_of_file": Fit("LogisticRegressionCV", "table", "churn", CS, source=OF_FILE),
+    "derived": Fit("Ridge", "table", "spent", DERIVED, source=OF_FILE),
+    "robust": FitWithErrors(
+        "PoissonRegressor", "with offsets", "visits", DERIVED | {"alpha": 0.0, "standard_errors": "robust"}, OFFSETS
+    ),
+    "classical": FitWithErrors("LinearRegression", "array", "spent", {"standard_errors": "classical"}),
 }
-"""The arguments with which ``goco init`` has written the files ``init_NAME.toml``."""
-EXAMPLES = ["demo", "quickstart", "plan/communication_bound", "plan/compute_bound", "plan/dead_rank"]
-SHORT = ("rounds=8", "record.optimum=false")
-EXPERIMENT_FILES: dict[str, Callable[[], dict[str, Any]]] = {
-    **{
-        f"init_{name}": partial(simulated, f"init_{name}.toml", 3, *SHORT * (name in ("goco", "allreduce")))
-        for name in INITS
-    },
-    **{name: partial(simulated, f"examples/{name}.toml", 4, *SHORT) for name in EXAMPLES},
-    "paper": partial(member_of_sweep, "examples/paper/sweep.toml", 72),
-    "regimes": partial(member_of_sweep, "examples/regimes/sweep.toml", 350),
-    "a9a": partial(keys_of, "examples/a9a.toml"),
+_WITH_DIRECTORIES = "logistic", "logistic_l1", "logistic_goco", "poisson", "elastic_net_cv", "path_of_file"
+DIRECTORIES = {name: FITS[name] for name in (*_WITH_DIRECTORIES, "robust")}
+"""The fits whose directories one process has written."""
+OF_THREE_RANKS = {
+    **{name: FITS[name] for name in _WITH_DIRECTORIES},
+    **{name: FITS[name] for name in ("softmax", "ridge", "csv", "store", "by_time_cv", "scorer_cv")},
+    "grouped_of_file": Fit("LogisticRegressionCV", "table", "churn", CS, source=OF_FILE | {"groups": "years"}),
+    "distributed": Fit("LogisticRegression", "array", "churn", {"distributed": True}),
+    "distributed_cv": Fit("LogisticRegressionCV", "array", "churn", CS | {"distributed": True}),
 }
+"""The fits whose directories 3 ranks have written."""
