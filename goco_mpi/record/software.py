@@ -9,7 +9,6 @@ from typing import Any
 
 from goco_mpi import __version__
 from goco_mpi.compute import kernels
-from goco_mpi.core.methods.lbfgs import STATE_VERSION
 from goco_mpi.record import command
 from goco_mpi.upgrade.step_rules import STEP_RULES
 
@@ -26,7 +25,6 @@ def software() -> dict[str, Any]:
         "libraries": dict(_library_versions()),
         "gradients": kernels.name(),
         **STEP_RULES,
-        "solver_state": STATE_VERSION,
         "command": command.words,
     }
 

@@ -19,7 +19,6 @@ from goco_mpi.cli.main import main
 from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import InputError
 from goco_mpi.linear.solvers.solver_run import SolverRun
-from goco_mpi.record.checkpoint_files import read_rank
 from goco_mpi.record.events import NONE
 from goco_mpi.record.run_directory import FIRST_PARAMS, events_checksum, read_params, read_run, read_tables
 from goco_mpi.simulate.replay_run import TOLERANCE, replay
@@ -195,15 +194,12 @@ def test_a_run_with_other_rules_is_refused(copy: Path, rule: str, capsys: pytest
 def test_a_run_resumed_from_another_version_is_refused(
     tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def plain_keys(*arguments: Any) -> dict[str, Any]:
-        return {name: read_rank(*arguments)[name] for name in ("round", "params")}
-
     tables = {"data": {"source": "digits"}, "method": {"kind": kind}, "checkpoint": {"every": 100}}
     for rounds in (3, 6):
         train(tables | {"rounds": rounds}, out=tmp_path / "run", resume=True)
     assert replay(read_run(tmp_path / "run")).agrees
     capsys.readouterr()
-    monkeypatch.setattr("goco_mpi.simulate.replay_run.read_rank", plain_keys)
+    monkeypatch.setattr("goco_mpi.__version__", "99.0")
     assert "resumed from a checkpoint of another version" in refusal(tmp_path / "run", 2, capsys)
 
 

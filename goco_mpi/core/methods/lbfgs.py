@@ -20,9 +20,6 @@ if TYPE_CHECKING:
     from goco_mpi.linear.standard_errors import ErrorPlan
     from goco_mpi.pieces.sums import Sums
 
-STATE_VERSION = 6
-"""Recorded with each run. It rises when checkpoints store other fields."""
-
 
 class LbfgsOptions(MethodOptions, frozen=True):
     """L-BFGS with exact sums. It does not wait for slow ranks."""
