@@ -32,7 +32,16 @@ from goco_mpi.data.own_model.own_problem import OwnProblem
 from goco_mpi.data.own_model.sketches import difference
 from goco_mpi.data.problem import PooledProblem, load_problem
 from goco_mpi.errors import InputError, RunError, ranks_text, shell_word
-from goco_mpi.record.checkpoint_files import LOOSE, DamagedError, in_mean, ranks_in, read_rank, solver_round
+from goco_mpi.record.checkpoint_files import (
+    LOOSE,
+    DamagedError,
+    in_mean,
+    is_of_this_version,
+    ranks_in,
+    read_header,
+    read_rank,
+    solver_round,
+)
 from goco_mpi.record.data_identity import identity_in
 from goco_mpi.record.events import Events
 from goco_mpi.record.host_shares import recorded_layout
@@ -49,7 +58,7 @@ from goco_mpi.record.run_directory import (
 from goco_mpi.simulate.preconditioner_set_up import PreconditionerSetUp
 from goco_mpi.simulate.replay_events import Start, replay_allreduce, replay_gossip, replay_sums
 from goco_mpi.simulate.thread_limit import limited_threads
-from goco_mpi.upgrade.step_rules import replay_refusal, start_refusal
+from goco_mpi.upgrade.step_rules import replay_refusal
 
 TOLERANCE = 1e-12
 """Largest allowed difference from the recorded parameters, relative to their largest element."""
@@ -112,6 +121,8 @@ def replay(run: RunRecord, model: str | None = None) -> Replay:
             f"{str(run.path)!r} cannot be replayed: the events of {ranks_text(failed)} are missing. Choose a run in "
             "which no rank failed or was excluded."
         )
+    if run.run["result"].get("resumed_from") is not None:
+        _check_start(run)
     tables = read_tables(run.path, "events")
     if events_checksum(tables) != run.run["result"]["events_sha256"]:
         raise RunError(f"The events of {str(run.path)!r} were changed after the run: their checksum differs.")
@@ -206,7 +217,10 @@ def _parameters(
         def replayed(disturbed: bool) -> Array:
             solver = layout.method.start(start, contexts[0])
             if is_resumed:
-                resume(solver, max(_parts(run, lambda _: solver).values(), key=solver_round))
+                stored = (_part(run, rank, solver) for rank in _stored_ranks(run))
+                if "state" not in (newest := max(stored, key=solver_round, default={})):
+                    raise InputError(f"{str(run.path / START)!r} is damaged: no file has the state of the solver.")
+                resume(solver, newest)
             return replay_sums(solver, contexts, events, disturbed, int(run.history["round"][-1]), n_further)
 
         return replayed(disturbed=False), replayed(disturbed=True)
@@ -244,13 +258,22 @@ def _parameters(
     return found, found
 
 
-def _parts(run: RunRecord, like: Callable[[int], object]) -> dict[int, Stored]:
-    """Return the files of the checkpoint from which a run was resumed, by rank."""
-    ranks = ((run.path / START).is_dir() and ranks_in(run.path / START)) or [0]  # reading a missing file says why
-    found = {rank: _part(run, rank, like(rank)) for rank in ranks}
-    if refusal := start_refusal(found.values()):
-        raise InputError(f"{str(run.path)!r} {refusal}")
-    return found
+def _stored_ranks(run: RunRecord) -> list[int]:
+    """Return the ranks with a file in the checkpoint from which a run was resumed; else one, whose reading fails."""
+    return ((run.path / START).is_dir() and ranks_in(run.path / START)) or [0]
+
+
+def _check_start(run: RunRecord) -> None:
+    """Check that this version can restore the states from which a run was resumed."""
+    try:
+        header = read_header(run.path / START, _stored_ranks(run)[0])
+    except DamagedError as error:
+        raise InputError(f"{error}.") from None
+    if not is_of_this_version(header):
+        raise InputError(
+            f"{str(run.path)!r} was resumed from a checkpoint of another version of goco, and cannot be replayed. "
+            "Reports and predictions work."
+        )
 
 
 def _part(run: RunRecord, rank: int, like: object) -> Stored:
@@ -262,7 +285,7 @@ def _part(run: RunRecord, rank: int, like: object) -> Stored:
 
 def _starts(run: RunRecord, method: Method[Any], contexts: list[WorkerContext], params: Array) -> list[Start]:
     """Return the states in which the ranks of a resumed run started."""
-    found = _parts(run, lambda rank: method.start(params, contexts[rank]))
+    found = {rank: _part(run, rank, method.start(params, contexts[rank])) for rank in _stored_ranks(run)}
     if len(found) == len(contexts) and not any(LOOSE in one for one in found.values()):
         return [_start(found[context.worker], method, context) for context in contexts]
     if method.exchange != "gossip" or not all("attendance" in one for one in found.values()):
