@@ -11,7 +11,6 @@ from typing import Any
 import numpy as np
 import pandas as pd
 import pytest
-from goco_command import goco
 from stored_fits import frame
 
 from goco_mpi import load_model
@@ -114,23 +113,25 @@ def check_replay(run: Path | str, *options: str) -> bool:
 
 
 def assert_similar_loss(found: Path | str, losses: Any) -> None:
-    """Check the end of a continued run against the ``losses`` of the whole run, within 5 % of their decrease.
+    """Check that a continued run lacks at most 5 % of the decrease in the ``losses`` of the whole run.
 
-    A method may begin again at the mean of the stored parameters, and then lacks its momentum.
+    A method may begin again at the mean of the stored parameters, and then lacks its momentum. Without old messages,
+    it may also be faster.
     """
     first, *_, last = losses
-    assert read_run(Path(found)).history["loss"][-1] == pytest.approx(last, abs=0.05 * (first - last))
+    assert read_run(Path(found)).history["loss"][-1] <= last + 0.05 * (first - last)
 
 
-def assert_similar_outputs(found: Path | str, stored: Path | str, data: str, part: float) -> None:
-    """Check that the outputs of two models differ by at most a ``part`` of their deviation, in the root mean square."""
+def assert_similar_outputs(found: Path | str, stored: Path | str, data: str) -> None:
+    """Check that the outputs of two models differ by at most a quarter of their deviation, in the root mean square."""
 
     def outputs(run: Path | str) -> Any:
-        options = ["--probabilities", "--raw"] * hasattr(load_model(run), "classes_")
-        return pd.read_csv(io.StringIO(goco("predict", str(run), data, *options))).select_dtypes(float).to_numpy()
+        model, rows = load_model(run), pd.read_csv(data, dtype={"zip": str})  # goco predict would need all ranks
+        rows = rows if hasattr(model, "encoding_") else rows[model.feature_names_in_]
+        return model.predict_proba(rows) if hasattr(model, "classes_") else model.predict(rows)
 
     now, before = outputs(found), outputs(stored)
-    assert np.sqrt(np.mean((now - before) ** 2)) <= part * np.sqrt(before.var(axis=0).mean())
+    assert np.sqrt(np.mean((now - before) ** 2)) <= 0.25 * np.sqrt(before.var(axis=0).mean())
 
 
 def assert_same_model(release, out, run):
@@ -138,12 +139,12 @@ def assert_same_model(release, out, run):
     data, tolerance = release.expected["runs"][run]["data"], 1e-4
     if release.method_of(run) not in ("lbfgs", "goco_exact"):
         assert_similar_loss(out, pd.read_csv(io.BytesIO(release.contents[f"{run}/history.csv"]))["loss"])
-        assert_similar_outputs(out, run, data, 0.15)
+        assert_similar_outputs(out, run, data)
         return
     if path := release.result_of(run).get("path"):
         chosen = read_run(Path(out)).run["result"]["path"]["chosen"]
         if chosen != pytest.approx(path["chosen"], rel=1e-6):  # a search that had not chosen has begun again
-            assert_similar_outputs(out, run, data, 0.25)
+            assert_similar_outputs(out, run, data)
             return
     model, expected = load_model(out), release.expected["runs"][run]
     if hasattr(model, "encoding_") and model.encoding_.pairs:

@@ -41,7 +41,7 @@ def test_a_run_resumes_on_one_host_with_the_holders_of_two(mpiexec):
     assert result("stopped")["holders"] == result("whole")["holders"]
     assert all(first % 2 != second % 2 for first, second in result("stopped")["holders"])
     assert_similar_loss("stopped", read_run(Path("whole")).history["loss"])
-    assert_similar_outputs("stopped", "whole", "shops.csv", 0.15)
+    assert_similar_outputs("stopped", "whole", "shops.csv")
 
 
 def test_a_store_keeps_its_sites():

@@ -86,4 +86,4 @@ def test_stored_refit_goes_on_to_its_result(name):
 def test_stored_search_with_bins_goes_on_to_its_result():
     assert train(WITH_BINS, out="stopped", resume=True).success
     assert resumed_in("stopped") > 0
-    assert_similar_outputs("stopped", "finished", "t.csv", 0.25)
+    assert_similar_outputs("stopped", "finished", "t.csv")

@@ -36,6 +36,6 @@ def test_stored_runs_open(archive: str, tmp_path: Path, monkeypatch: pytest.Monk
     for name, norm in RUNS[archive].items():
         run = tmp_path / name
         monkeypatch.chdir(run.parent)
-        assert run.name in goco("report", run.name)
+        assert run.name.replace("_", " ") in goco("report", run.name)
         assert np.linalg.norm(load_model(run).coef_) == pytest.approx(norm, rel=1e-8)
         check_replay(run)

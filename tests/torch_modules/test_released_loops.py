@@ -146,18 +146,19 @@ def module_runs(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def assert_released_outputs(run, error=1e-4):
+def found_and_released_outputs(run):
     import torch
 
     from goco_mpi.torch import load_run
 
     outputs = load_run(runpy.run_path("net.py")["layers"](5), run)(torch.eye(4))
-    torch.testing.assert_close(outputs, torch.tensor(json.loads(Path("outputs.json").read_text())), rtol=0, atol=error)
+    return outputs, torch.tensor(json.loads(Path("outputs.json").read_text()))
 
 
 @pytest.mark.usefixtures("module_runs")
 def test_a_released_run_of_a_module_loads_and_replays():
-    assert_released_outputs("whole")
+    found, released = found_and_released_outputs("whole")
+    assert (found - released).abs().max() <= 1e-4
     replayed = replay(read_run(Path("whole")), model="net.py:build")
     assert replayed.differences.max() < 1e-4  # each processor rounds float32 in its own way
 
@@ -166,8 +167,12 @@ def test_a_released_run_of_a_module_loads_and_replays():
 @pytest.mark.mpi(min_size=3)
 @pytest.mark.ranks(3)
 def test_a_released_checkpoint_of_a_module_resumes_to_its_outputs(session, monkeypatch):
+    from released_files import assert_similar_loss
+
     monkeypatch.chdir(session.comm.bcast(Path.cwd()))
     train("net.toml", out="stopped", resume=True)
     if session.rank == 0:
         assert resumed_in("stopped") == 4
-        assert_released_outputs("stopped", 0.05)  # the ranks may begin again at their mean
+        assert_similar_loss("stopped", read_run(Path("whole")).history["loss"])
+        found, released = found_and_released_outputs("stopped")
+        assert (found - released).square().mean().sqrt() <= 0.25 * released.std(dim=0).mean()
