@@ -14,7 +14,6 @@ may also agree in the last recorded round.
 
 import copy
 import dataclasses
-import zipfile
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -28,23 +27,27 @@ from goco_mpi.config.reading import recorded_config
 from goco_mpi.config.schema import RunConfig, is_own_model, replace
 from goco_mpi.core.attendance import Attendance
 from goco_mpi.core.methods import Method, WorkerContext
-from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION, resume
+from goco_mpi.core.methods.lbfgs import resume
 from goco_mpi.data.own_model.own_problem import OwnProblem
 from goco_mpi.data.own_model.sketches import difference
 from goco_mpi.data.problem import PooledProblem, load_problem
-from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError, RunError, ranks_text, shell_word
-from goco_mpi.linear.objectives.categorical import CategoricalRows
-from goco_mpi.linear.objectives.matrix import with_csr_sums
-from goco_mpi.linear.problem import Problem
-from goco_mpi.record.checkpoint_files import LOOSE, DamagedError, in_mean, ranks_in, read_rank, solver_round
+from goco_mpi.record.checkpoint_files import (
+    LOOSE,
+    DamagedError,
+    in_mean,
+    is_of_this_version,
+    ranks_in,
+    read_header,
+    read_rank,
+    solver_round,
+)
 from goco_mpi.record.data_identity import identity_in
 from goco_mpi.record.events import Events
 from goco_mpi.record.host_shares import recorded_layout
 from goco_mpi.record.missing_parts import Stored, begun_again, without_counts
 from goco_mpi.record.outcome import SOLVER_ENDS, stores_one_row
 from goco_mpi.record.run_directory import (
-    PREPARATION,
     START,
     RunRecord,
     events_checksum,
@@ -55,6 +58,7 @@ from goco_mpi.record.run_directory import (
 from goco_mpi.simulate.preconditioner_set_up import PreconditionerSetUp
 from goco_mpi.simulate.replay_events import Start, replay_allreduce, replay_gossip, replay_sums
 from goco_mpi.simulate.thread_limit import limited_threads
+from goco_mpi.upgrade.step_rules import replay_refusal
 
 TOLERANCE = 1e-12
 """Largest allowed difference from the recorded parameters, relative to their largest element."""
@@ -62,14 +66,6 @@ ROUNDING_MARGIN = 100.0
 """Factor on the measured effect of rounding, as it differs between two orders of summation."""
 MAX_TOLERANCE = 1e-3
 """Upper limit of the tolerance: a larger one would accept wrong parameters."""
-SOLVER_OF_ONE_RANK, SOLVER_OF_ALL_RANKS = 2, 3
-"""Earlier versions of the solver. They planned all steps for a single rank, and all for the ranks of the run."""
-SOLVER_TO_INFINITY = 4
-"""The last version that followed infinite coefficients."""
-SOLVER_OF_RAW_SCORES = 5
-"""The last version that scored its own parameters, instead of those of `goco_mpi.linear.scored_model`."""
-SIMILAR_STATES = 3, 4, 5
-"""Earlier versions of its state from which it takes the same steps."""
 
 
 @dataclass(frozen=True)
@@ -111,18 +107,22 @@ def replay(run: RunRecord, model: str | None = None) -> Replay:
     Raises
     ------
     InputError
-        If the record has no events, or the data cannot be read.
+        If the record has no events, the rules have changed since its release, or the data cannot be read.
     RunError
         If the events were changed or are invalid, or the data have changed.
     """
     if run.run["environment"].get("simulated"):
         raise InputError(f"{str(run.path)!r} is a simulation and has no events. Choose a run under MPI.")
+    if refusal := replay_refusal(run.run["environment"]):
+        raise InputError(f"{str(run.path)!r} {refusal}")
     failed = [failure["rank"] for failure in run.run["result"].get("failed_ranks", [])]
     if failed:
         raise InputError(
             f"{str(run.path)!r} cannot be replayed: the events of {ranks_text(failed)} are missing. Choose a run in "
             "which no rank failed or was excluded."
         )
+    if run.run["result"].get("resumed_from") is not None:
+        _check_start(run)
     tables = read_tables(run.path, "events")
     if events_checksum(tables) != run.run["result"]["events_sha256"]:
         raise RunError(f"The events of {str(run.path)!r} were changed after the run: their checksum differs.")
@@ -133,17 +133,12 @@ def replay(run: RunRecord, model: str | None = None) -> Replay:
             f"{str(run.path)!r} cannot be replayed: its ranks rounded differently, and the events do not say whose "
             "numbers each step took. Run the experiment on nodes of one kind to replay it."
         )
-    if config.method.kind == "lbfgs" and not _has_this_solver(run):
-        raise InputError(
-            f"{str(run.path)!r} cannot be replayed: another version of the solver has made it, with other steps. Its "
-            "events are intact, and goco report and goco predict work. Run the experiment again to replay it."
-        )
     if stores_one_row(config) and len(recorded) == 1:
         recorded = np.broadcast_to(recorded, (len(tables), recorded.shape[1]))
     if len(tables) != len(recorded):
         raise RunError(f"{str(run.path)!r} has events of {len(tables)} ranks, but parameters of {len(recorded)}.")
     if not config.model.is_own:
-        return _compared(run, config, _built_in_problem(run, config), tables, recorded)
+        return _compared(run, config, load_problem(config), tables, recorded)
     with limited_threads(int(run.run["environment"]["threads"][0])):
         return _compared(run, config, _own_problem(run, config, model), tables, recorded)
 
@@ -182,15 +177,6 @@ def _compared(
     return dataclasses.replace(replayed, differences=differences)
 
 
-def _built_in_problem(run: RunRecord, config: RunConfig) -> PooledProblem:
-    problem = load_problem(config, _recorded_scaling(run))
-    features = problem.train.features
-    has_long_column = isinstance(features, CategoricalRows) and features.positions.dtype == np.int32
-    if not run.run["environment"].get("long_table_tiles" if has_long_column else "table_tiles"):
-        problem.train = dataclasses.replace(problem.train, features=with_csr_sums(features))
-    return problem
-
-
 def _own_problem(run: RunRecord, config: RunConfig, model: str | None) -> OwnProblem:
     if model is None or not is_own_model(model):
         raise InputError(
@@ -201,21 +187,6 @@ def _own_problem(run: RunRecord, config: RunConfig, model: str | None) -> OwnPro
     if (before := identity_in(run.run)) is not None and (subject := difference(before, problem.identity)):
         raise RunError(f"{model!r} builds another model than in {str(run.path)!r}: {subject} differ. Restore its data.")
     return problem
-
-
-def _recorded_scaling(run: RunRecord) -> Scaling | None:
-    try:
-        with np.load(run.path / PREPARATION, allow_pickle=False) as arrays:
-            return Scaling(arrays["shift"], arrays["scale"])
-    except OSError, KeyError, ValueError, EOFError, zipfile.BadZipFile:  # it is then measured again
-        return None
-
-
-def _has_this_solver(run: RunRecord) -> bool:
-    """Return whether this solver takes the steps of a run: from the start, or from the state that the run resumed."""
-    environment, is_resumed = run.run["environment"], run.run["result"].get("resumed_from") is not None
-    has_state = not is_resumed or environment.get("solver_state") in (STATE_VERSION, *SIMILAR_STATES)
-    return environment.get("solver") in range(SOLVER_OF_ONE_RANK, SOLVER_VERSION + 1) and has_state
 
 
 def _parameters(
@@ -241,13 +212,6 @@ def _parameters(
         return _starts(run, layout.method, contexts, start) if is_resumed else None
 
     if layout.method.exchange == "standby":
-        version = run.run["environment"].get("solver")
-        if isinstance(terms := contexts[0].problem, Problem) and version <= SOLVER_OF_RAW_SCORES:
-            terms.preparation = None
-        if isinstance(terms, Problem) and version <= SOLVER_TO_INFINITY:
-            terms.follows_infinity = terms.scores_exact_fit = True
-        if isinstance(terms, Problem) and version <= SOLVER_OF_ALL_RANKS:
-            terms.has_earlier_steps, terms.n_ranks = True, 1 if version == SOLVER_OF_ONE_RANK else n_workers
         events = [Events(table, 0) for table in tables]
 
         def replayed(disturbed: bool) -> Array:
@@ -297,6 +261,19 @@ def _parameters(
 def _stored_ranks(run: RunRecord) -> list[int]:
     """Return the ranks with a file in the checkpoint from which a run was resumed; else one, whose reading fails."""
     return ((run.path / START).is_dir() and ranks_in(run.path / START)) or [0]
+
+
+def _check_start(run: RunRecord) -> None:
+    """Check that this version can restore the states from which a run was resumed."""
+    try:
+        header = read_header(run.path / START, _stored_ranks(run)[0])
+    except DamagedError as error:
+        raise InputError(f"{error}.") from None
+    if not is_of_this_version(header):
+        raise InputError(
+            f"{str(run.path)!r} was resumed from a checkpoint of another version of goco, and cannot be replayed. "
+            "Reports and predictions work."
+        )
 
 
 def _part(run: RunRecord, rank: int, like: object) -> Stored:

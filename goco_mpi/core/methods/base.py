@@ -65,8 +65,6 @@ class WorkerContext:
         In a simulation: the problem with the pieces of all workers.
     grid : Grid, optional
         The groups and hops of exact GOCO.
-    rates_version : int
-        See `goco_mpi.core.stragglers.RATES_VERSION`. Methods treat all versions from 3 on alike.
     """
 
     worker: int
@@ -81,8 +79,7 @@ class WorkerContext:
     seed: int = 0
     holders: PieceHolders | None = None
     problem: Problem | None = None
-    grid: Grid | None = None
-    rates_version: int = 3
+    grid: "Grid | None" = None
 
     @functools.cached_property
     def terms(self) -> Problem | CustomProblem:

@@ -1,0 +1,26 @@
+"""Decide from the ``environment`` of a record whether this release takes the steps of its run."""
+
+from collections.abc import Mapping
+from typing import Any
+
+STEP_RULES = {"table_tiles": True, "long_table_tiles": True, "solver": 6, "stated_rates": 5}
+"""Recorded with each run. ``solver`` rises when the solver takes other steps or rounds differently, and
+``stated_rates`` when late ranks are treated differently. The first two say how the sums over tables are rounded."""
+
+
+def replay_refusal(environment: Mapping[str, Any]) -> str | None:
+    """Return why a run cannot be replayed, or None if its rules have not changed since its release.
+
+    Examples
+    --------
+    >>> replay_refusal({"goco_mpi": "0.5.0", **STEP_RULES, "solver": 5})
+    'is from goco 0.5.0. Replay it with that version. Reports and predictions work.'
+    """
+    if all(environment.get(name) == version for name, version in STEP_RULES.items()):
+        return None
+    return f"is from goco {environment.get('goco_mpi')}. Replay it with that version. Reports and predictions work."
+
+
+def has_present_stated_rates(environment: Mapping[str, Any]) -> bool:
+    """Return whether a run has derived its completion rates from ``[inject]`` as this release does."""
+    return int(environment.get("stated_rates", 1)) >= 4
