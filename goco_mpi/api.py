@@ -340,7 +340,7 @@ def _resolve(
     config: RunConfig | Mapping[str, Any] | str | Path, overrides: Sequence[str] = (), verbose: bool = False
 ) -> RunConfig:
     from goco_mpi.config.own_model_keys import with_checksum
-    from goco_mpi.config.reading import parse_config, read_config
+    from goco_mpi.config.reading import notify_of_old_keys, parse_config, read_config
     from goco_mpi.config.schema import RunConfig, builtin, to_dict
 
     if isinstance(config, str | Path):
@@ -351,6 +351,8 @@ def _resolve(
         return with_checksum(parse_config(to_dict(config)))
     if not isinstance(config, Mapping):
         raise InputError(f"config must be the path of an experiment file, its tables, or a RunConfig. Got {config!r}.")
+    if verbose:
+        notify_of_old_keys(config)
     return with_checksum(parse_config(dict(config)))
 
 

@@ -103,7 +103,7 @@ class ModelPass:
             from goco_mpi.data.tables.columns import listed
 
             notify(f"only the test rows had {listed(unlearned)}, which add nothing. Run again with model.refit = true.")
-        given = data_keys(options.set, options.command)
+        given = data_keys(options.set, options.command, quiet=launcher.inspect().rank != 0)
         if not model.labels and model.estimator.coef_.ndim > 1:
             raise InputError(f"goco {options.command} needs a model of one target. Use load_model in Python.")
         if (arrays := model.preparation.offset_arrays) is not None:

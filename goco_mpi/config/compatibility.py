@@ -7,7 +7,6 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.config import own_model_keys, standard_error_rules
-from goco_mpi.config.data_keys import AUTO_CATEGORIES
 from goco_mpi.config.default_copies import default_copies
 from goco_mpi.config.schema import (
     NODE_KEYS,
@@ -247,11 +246,6 @@ def _check_data(config: RunConfig) -> None:
             f"Got {data.partition!r}."
         )
     for name, edges in data.bins.items() if isinstance(data.bins, dict) else ():
-        if isinstance(edges, tuple) and len(edges) > AUTO_CATEGORIES and data.switches.limits_edges:
-            raise InputError(
-                f"data.bins must have at most {AUTO_CATEGORIES} edges per column. Got {len(edges)} for {name!r}. Give "
-                "fewer edges, or the number of bins."
-            )
         if isinstance(edges, tuple) and not (edges and np.isfinite(edges).all() and (np.diff(edges) > 0.0).all()):
             raise InputError(
                 f"data.bins must have finite edges in ascending order. Got {list(edges)} for {name!r}. The first and "

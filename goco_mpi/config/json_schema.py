@@ -8,7 +8,8 @@ from typing import Any, get_type_hints
 import msgspec
 
 from goco_mpi.config.default_method import EXACT, GOSSIP
-from goco_mpi.config.schema import MethodOptions, RunConfig
+from goco_mpi.config.reader_options import ReaderOption
+from goco_mpi.config.schema import DataConfig, MethodOptions, RunConfig
 from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.core.table import Table
 
@@ -31,6 +32,7 @@ def json_schema() -> dict[str, Any]:
         for name, key in definitions[table.__name__]["properties"].items():
             if name in meanings:  # a table has its own description
                 key["description"] = meanings[name]
+    del definitions[DataConfig.__name__]["properties"]["reader_options"], definitions[ReaderOption.__name__]
     variants = []
     for kind, method in zip(options, methods, strict=True):
         variant = definitions[method["$ref"].rpartition("/")[2]]

@@ -9,6 +9,9 @@ import msgspec
 from goco_mpi.config.schema import MethodOptions, RunConfig
 from goco_mpi.core.table import AUTO, FINITE, Auto, Table
 
+RECORDED_KEYS = ("data.reader_options",)
+"""Keys that only records have. The manual, completion and reports leave them out."""
+
 
 @dataclass(frozen=True)
 class Key:
@@ -54,7 +57,7 @@ def _keys(
         own = _annotation(hints[field.name], "only_with") or condition
         if isinstance(kind, type) and issubclass(kind, Table):
             found |= _keys(kind, f"{name}.", own, options)
-        else:
+        elif name not in RECORDED_KEYS:
             found[name] = Key(hints[field.name], field.default, *own)
     return found
 
@@ -94,7 +97,8 @@ def allowed(hint: Any) -> str:
     ('at least 0 and below 1', 'one of 2, 4')
     """
     if names := names_in(hint):
-        return f"one of {', '.join(map(str, names))}"
+        of_bool = ("true", "false") if bool in get_args(hint) else ()
+        return f"one of {', '.join(map(str, (*of_bool, *names)))}"
     bounds = []
     for meta in metas(hint):
         limits = (("above", meta.gt), ("at least", meta.ge), ("below", meta.lt), ("at most", meta.le))

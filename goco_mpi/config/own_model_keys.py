@@ -15,7 +15,7 @@ MAX_AGE = 2
 """Default of ``method.max_age`` for such a model. Its gradient cannot be interrupted, so the message of a slow rank
 grows old, and holds the others back. With a lower limit, short delays would keep the ranks from mixing."""
 USED_KEYS = "model.kind", "model.arguments", "model.checksum", "data.partition", "data.shards"
-FILLED_IN = "model.refit", "data.max_categories", "data.table_rules"
+FILLED_IN = "model.refit", "data.max_categories", "data.reader_options"
 """Keys that are not refused for such a model, because the package may fill them in."""
 
 

@@ -20,11 +20,10 @@ from typing import Annotated, Any, get_args, get_origin, get_type_hints
 import msgspec
 
 from goco_mpi.config.compatibility import follows_nodes, has_effect, resolve, with_age_limit
-from goco_mpi.config.data_keys import recorded_rules
 from goco_mpi.config.data_source import NO_PATHS, matches, split_source
 from goco_mpi.config.default_method import EXACT, default_method
 from goco_mpi.config.given_weights import with_rate_of_schedule
-from goco_mpi.config.keys import Key, allowed, keys_of, value_of
+from goco_mpi.config.keys import RECORDED_KEYS, Key, allowed, keys_of, value_of
 from goco_mpi.config.matrix_input import with_matrix
 from goco_mpi.config.own_model_keys import EDITION_OF_OWN_MODELS, has_own_model, with_checksum, with_short_max_age
 from goco_mpi.config.penalty_search import PENALTIES, with_search
@@ -45,6 +44,7 @@ from goco_mpi.core.methods.allreduce import AllreduceOptions
 from goco_mpi.core.methods.goco import GocoOptions
 from goco_mpi.core.table import AUTO, Table
 from goco_mpi.errors import InputError, shell_word
+from goco_mpi.upgrade.tables import given_experiment, notice_of_given, recorded_experiment
 
 
 def read_config(path: str | Path, overrides: Sequence[str] = (), quiet: bool = False) -> RunConfig:
@@ -78,11 +78,19 @@ def read_config(path: str | Path, overrides: Sequence[str] = (), quiet: bool = F
     dropped = change_keys(raw, dict(map(parse_override, overrides)), "--set ") if overrides else []
     resolve_paths(raw, path.parent)
     config = with_checksum(parse_config(raw))
+    if not quiet:
+        notify_of_old_keys(raw)
     if "model.search" in dropped and not quiet:
         print("goco: --set gives a fixed penalty, so the run does not search for one.", file=sys.stderr, flush=True)
     if (others := [key for key in dropped if key != "model.search"]) and not quiet:
         print(f"goco: not used with --set: {', '.join(others)}.", file=sys.stderr, flush=True)
     return config
+
+
+def notify_of_old_keys(raw: Mapping[str, Any]) -> None:
+    """Print a line if `parse_config` drops or replaces a key of an earlier release in the tables of an experiment."""
+    if notice := notice_of_given(raw):
+        print(f"goco: {notice}", file=sys.stderr, flush=True)
 
 
 def default_method_of(path: str | Path, overrides: Sequence[str] = ()) -> tuple[str, str] | None:
@@ -136,11 +144,15 @@ def _write_one(data: Path) -> str:
 
 
 def recorded_config(tables: Mapping[str, Any]) -> RunConfig:
-    """Return the experiment that a run or a checkpoint has stored, with the rules for its table and its path."""
-    keys = tables.get("data", {})
+    """Return the experiment that a run or a checkpoint has stored, with the reading of its table and its path."""
     if tables.get("path", {}).get("penalty"):
         tables = {**tables, "path": {"rules": 1, **tables["path"]}}
-    return _parsed({**tables, "data": {**keys, "table_rules": recorded_rules(keys)}})
+    return _parsed(recorded_experiment(tables))
+
+
+def recorded_keys(tables: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the keys of a stored experiment that a user can set, with dots."""
+    return {key: value for key, value in flat(recorded_experiment(tables)).items() if key not in RECORDED_KEYS}
 
 
 def parse_config(raw: dict[str, Any]) -> RunConfig:
@@ -157,7 +169,7 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
     'uncoded'
     """
     check_nesting("The experiment", raw)
-    config = _parsed(raw)
+    config = _parsed(given_experiment(raw))
     check_shard_limit(config.data.n_shards)
     return config
 
@@ -212,7 +224,7 @@ def parse_override(override: str) -> tuple[str, Any]:
         return key.strip(), text.strip()
 
 
-def data_keys(overrides: Sequence[str], command: str) -> dict[str, Any]:
+def data_keys(overrides: Sequence[str], command: str, quiet: bool = False) -> dict[str, Any]:
     """Return the table ``[data]`` of the options ``--set`` of a command that takes no other keys."""
     raw: dict[str, dict[str, Any]] = {"data": {}}
     for override in overrides:
@@ -221,7 +233,9 @@ def data_keys(overrides: Sequence[str], command: str) -> dict[str, Any]:
                 f"--set of goco {command} takes keys of [data], such as data.header=false. Got {override!r}."
             )
         change_keys(raw, dict([parse_override(override)]), "--set ")
-    return raw["data"]
+    if not quiet:
+        notify_of_old_keys(raw)
+    return dict(given_experiment(raw)["data"])
 
 
 def change_keys(raw: dict[str, Any], settings: Mapping[str, Any], where: str = "") -> list[str]:
@@ -398,7 +412,7 @@ def refuse_unknown_keys(raw: dict[str, Any], options: Sequence[type[MethodOption
     InputError
         With similar keys, or with the methods that have this option.
     """
-    _refuse_unknown(raw, [RunConfig], "", options)
+    _refuse_unknown(given_experiment(raw), [RunConfig], "", options)
 
 
 @functools.cache
@@ -413,7 +427,7 @@ def _refuse_unknown(
     types = {name: hint for table in tables for name, hint in _type_hints(table).items()}
     for key, value in raw.items():
         if key not in types:
-            raise _unknown_key(str(key), prefix, list(types))
+            raise _unknown_key(str(key), prefix, [name for name in types if prefix + name not in RECORDED_KEYS])
         inner = types[key]
         if isinstance(inner, type) and issubclass(inner, Table):
             if not isinstance(value, dict):

@@ -131,7 +131,8 @@ class NewSamples:
             trained = _numbers(prepared.feature_names.tolist())
         if trained and trained.target is None:
             names = {role: recorded.get(role) for role in ("target", "weights")}
-            trained = replace(trained, keys=reading_keys(recorded), **names)
+            kept = {key: value for key, value in trained.keys if key == "backslashes" and not value}
+            trained = replace(trained, keys=tuple((kept | dict(reading_keys(recorded))).items()), **names)
         self.content = table = open_table(self._kind, config, files, trained)
         self.notices, table.keeps_empty_lines = table.notices, True
         if trained is None:
@@ -156,7 +157,7 @@ class NewSamples:
                 plan = with_decimal(plan, trained, table.first_rows, table.separator)
         self._plan, table.decimal = plan, plan.decimal
         has_few_outputs = prepared.labels is None or len(prepared.labels) <= FEW_LABELS
-        if trained.plan.switches.enlarges_blocks and trained.sparse and has_few_outputs:  # BLAS rounds by a row's place
+        if trained.sparse and has_few_outputs:  # BLAS rounds by a row's place
             table.block_bytes = table.large_block_bytes
         self._encoding.prepare()
 

@@ -57,6 +57,9 @@ class Source(ABC):
         The names of the columns, if they have any.
     first_feature : int
         Number of the first feature in an svmlight file: 0 or 1.
+    resized_format : str or None
+        The format of a table with gaps, if this rank knows that its size has changed its blocks. The last bits of the
+        means for the gaps depend on the blocks.
     stored_encoding : ndarray of uint8 or None
         For a table, `goco_mpi.linear.preparation.Preparation.encoding`.
     categories : tuple of tuple of str
@@ -90,6 +93,7 @@ class Source(ABC):
     words: NDArray[np.str_] | None = None
     feature_names: tuple[str, ...] | None = None
     first_feature: int = 1
+    resized_format: str | None = None
     stored_encoding: NDArray[np.uint8] | None = None
     categories: tuple[tuple[str, ...], ...] = ()
     unused_columns: Mapping[str, tuple[str, str]] = MappingProxyType({})

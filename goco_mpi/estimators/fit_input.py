@@ -16,7 +16,7 @@ from sklearn.utils.validation import check_is_fitted, validate_data
 
 from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
-from goco_mpi.config.switches import TABLE_RULES
+from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.core.placement import of_pieces
 from goco_mpi.data import missing_kernels
 from goco_mpi.data.category_groups import Parts
@@ -63,8 +63,8 @@ class FitInput:
         Whether the keys of a source ask for it.
     preparation : Preparation
         That of a linear model, for its directory.
-    table_rules : int
-        As ``data.table_rules``.
+    reader_options : tuple of ReaderOption
+        Those of the fit that continues in ``out``.
     held_out_by : {'groups', 'time'} or None
         The meaning of the ``fold_keys`` of the rows.
     whole : callable () -> WeightedRows, or None
@@ -79,7 +79,7 @@ class FitInput:
     offsets: Roles = field(default_factory=dict)
     standardize: bool = False
     preparation: Preparation = field(default_factory=Preparation)
-    table_rules: int = TABLE_RULES
+    reader_options: tuple[ReaderOption, ...] = ()
     held_out_by: str | None = None
     whole: Callable[[], WeightedRows] | None = None
     loaded: HeldRows | None = None
@@ -154,9 +154,9 @@ def fit_input(
     ranks = ranks_of(model)
     launcher.use_cores()
     table_input.note_files(model, ranks, x)
-    rules = table_input.table_rules(model, ranks, x)
+    options = table_input.reader_options(model, ranks)
     read = _of_source if table_input.is_source(x) else _of_arrays
-    return replace(read(model, ranks, x, y, weights, kind, check_range, offsets, rules), table_rules=rules)
+    return replace(read(model, ranks, x, y, weights, kind, check_range, offsets, options), reader_options=options)
 
 
 def _of_arrays(
@@ -168,7 +168,7 @@ def _of_arrays(
     kind: Targets,
     check_range: Callable[[Array], None] | None,
     offsets: RowOffsets,
-    rules: int,
+    options: tuple[ReaderOption, ...],
 ) -> FitInput:
     is_divided, of_folds = model.distributed and ranks.size > 1, _fold_column(model)
     by = None if of_folds is None else of_folds.by
@@ -186,9 +186,9 @@ def _of_arrays(
     if kind == "none":
         vars(model).pop("encoding_", None)
     else:
-        table_input.learn_encoding(model, ranks, x, rules)
+        table_input.learn_encoding(model, ranks, x, options)
         if x is not frame:  # new rows may have the other columns, too
-            table_input.name_offsets(model, ranks, x, offsets.names, rules)
+            table_input.name_offsets(model, ranks, x, offsets.names, options)
 
     def check() -> tuple[WeightedRows, Any]:
         features = _features(model, x, reset=True, ensure_all_finite=False, ensure_min_samples=int(not is_divided))
@@ -292,7 +292,7 @@ def _of_source(
     kind: Targets,
     check_range: Callable[[Array], None] | None,
     offsets: RowOffsets,
-    rules: int,
+    options: tuple[ReaderOption, ...],
 ) -> FitInput:
     if weights is not None or model.distributed:
         other = "distributed = True" if model.distributed else "sample_weight"
@@ -306,7 +306,7 @@ def _of_source(
     _check_alike(ranks.answering(), _facts(model), "other ones")
     further = as_keys(columns, keys) | table_input.derived_keys(model, keys)
     held, by = table_input.load_source(
-        model, ranks, x, target, kind in ("number", "numbers"), table_rules=rules, **further
+        model, ranks, x, target, kind in ("number", "numbers"), reader_options=options, **further
     )
     words = held.preparation.labels
     data = FitInput(ranks, held.piece, held.train.features.dtype, named_roles(model), bool(keys.get("standardize")))

@@ -79,7 +79,7 @@ class FitRun(FitProgress):
             kind=losses[0].kind,
             options=losses[0].options,
             intercept=bool(model.fit_intercept),
-            table_rules=data.table_rules,
+            reader_options=data.reader_options,
             **rows.fields,
         )
         describe_job = partial(

@@ -10,9 +10,9 @@ from numpy.typing import NDArray
 from sklearn.utils.validation import validate_data
 
 from goco_mpi.config.data_source import NO_TARGET
+from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import DataConfig, builtin
 from goco_mpi.config.size_limits import check_nesting
-from goco_mpi.config.switches import TABLE_RULES
 from goco_mpi.core.placement import of_pieces
 from goco_mpi.data.first_look import skipping_unlabelled
 from goco_mpi.data.load import HeldRows, load_rows, load_without_late
@@ -46,12 +46,11 @@ def note_files(model: Any, ranks: Ranks, features: Any) -> None:
         own_signs.own.use_files(str(source) if is_source(features) else None, getattr(model, "out", None))
 
 
-def table_rules(model: Any, ranks: Ranks, features: Any) -> int:
-    """Return ``data.table_rules`` for a fit. One that continues in ``out`` keeps its rules. Collective."""
-    found: int = TABLE_RULES
-    if getattr(model, "out", None) is not None:
-        found = ranks.answering().from_root(lambda: fit_directory.table_rules(Path(model.out)))
-    return features.get("table_rules", found) if type(features) is dict else found
+def reader_options(model: Any, ranks: Ranks) -> tuple[ReaderOption, ...]:
+    """Return the options with which a fit that continues in ``out`` keeps its columns. Collective."""
+    if getattr(model, "out", None) is None:
+        return ()
+    return ranks.answering().from_root(lambda: fit_directory.reader_options(Path(model.out)))
 
 
 def load_source(
@@ -122,6 +121,9 @@ def _keys(source: str | Path | Mapping[str, Any], target: str | None, keys: Mapp
     if isinstance(source, Mapping):
         if other := [key for key in KEYS_OF_RUNS if key in source]:
             raise ArgumentError(f"The key {other[0]} is only for goco run. Leave it out.")
+        from goco_mpi.config.reading import notify_of_old_keys
+
+        notify_of_old_keys({"data": source})
         return keys_of_source("", target, **{**source, **keys, "source": str(source["source"])})
     return skipping_unlabelled(keys_of_source(str(source), target, **keys))
 
@@ -146,7 +148,7 @@ def classes_of(model: Any, labels: NDArray[Any]) -> NDArray[Any]:
     return np.asarray(model.encoding_.typed_labels(labels)) if hasattr(model, "encoding_") else labels
 
 
-def learn_encoding(model: Any, ranks: Ranks, features: Any, rules: int) -> None:
+def learn_encoding(model: Any, ranks: Ranks, features: Any, options: tuple[ReaderOption, ...]) -> None:
     """Give a model the encoding of a frame with gaps or more than numbers. Collective if it is distributed.
 
     Of another frame only the means are kept, for gaps in new rows.
@@ -154,7 +156,7 @@ def learn_encoding(model: Any, ranks: Ranks, features: Any, rules: int) -> None:
     for name in ("encoding_", "_column_means"):
         vars(model).pop(name, None)
     group = ranks if model.distributed else Ranks()
-    keys = group.on_all_ranks(lambda: _keys_of_frame(model, features, rules)) if derived_keys(model) else None
+    keys = group.on_all_ranks(lambda: _keys_of_frame(model, features)) if derived_keys(model) else None
     has_words = keys is not None or (_is_frame(features) and not all(map(_holds_numbers, _types(features))))
     means = None if has_words else _means(features)
     has_gaps = means is not None and bool(np.isnan(means).any())
@@ -167,7 +169,7 @@ def learn_encoding(model: Any, ranks: Ranks, features: Any, rules: int) -> None:
     from goco_mpi.data.tables.frames import encoding_of
 
     try:
-        encoding = encoding_of(features, group, rules, keys)
+        encoding = encoding_of(features, group, options, keys)
     except InputError as error:
         raise ArgumentError(str(error).removeprefix("data.")) from None
     are_numbers = keys is None and all(column.kind == "number" and not column.has_gaps for column in encoding.columns)
@@ -185,7 +187,7 @@ def derived_keys(model: Any, source: Mapping[str, Any] | None = None) -> dict[st
     return found
 
 
-def _keys_of_frame(model: Any, features: Any, rules: int) -> DataConfig:
+def _keys_of_frame(model: Any, features: Any) -> DataConfig:
     from goco_mpi.config.reading import parse_config
 
     keys = derived_keys(model)
@@ -193,12 +195,14 @@ def _keys_of_frame(model: Any, features: Any, rules: int) -> DataConfig:
         got = type(features).__name__
         raise ArgumentError(f"{min(keys)} needs named columns: a data frame, or the path of a table. Got {got}.")
     try:
-        return parse_config({"data": keys | {"table_rules": rules}}).data
+        return parse_config({"data": keys}).data
     except InputError as error:
         raise ArgumentError(str(error).removeprefix("data.")) from None
 
 
-def name_offsets(model: Any, ranks: Ranks, features: Any, names: Mapping[str, str], rules: int) -> None:
+def name_offsets(
+    model: Any, ranks: Ranks, features: Any, names: Mapping[str, str], options: tuple[ReaderOption, ...]
+) -> None:
     """Note the columns of offsets and exposures in the encoding of a frame, which it then always has. Collective."""
     from msgspec.structs import replace
 
@@ -206,7 +210,7 @@ def name_offsets(model: Any, ranks: Ranks, features: Any, names: Mapping[str, st
 
     group = ranks if model.distributed else Ranks()
     try:
-        encoding = replace(getattr(model, "encoding_", None) or encoding_of(features, group, rules), **names)
+        encoding = replace(getattr(model, "encoding_", None) or encoding_of(features, group, options), **names)
     except InputError as error:
         raise ArgumentError(str(error)) from None
     describe_columns(model, 0, [column.name for column in encoding.columns], encoding.to_array())

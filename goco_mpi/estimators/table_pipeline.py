@@ -116,7 +116,7 @@ def _cleaned(marks: tuple[str, ...]) -> Steps:
 def _to_words(column: Column, encoding: Encoding) -> Steps:
     steps = [*_cleaned(encoding.plan.word_marks(column)), *_on_text("normalize", "NFC")]
     steps += _on_text("replace", cells.WHOLE_WITH_POINT, r"\1", regex=True)
-    if encoding.plan.switches.reads_as_printed:
+    if encoding.as_printed:
         for pattern, shorter in cells.SHORTER_TIMES.items():
             steps += _on_text("replace", pattern, shorter, regex=True)
     if column.n_digits > 0:
@@ -145,7 +145,7 @@ def _to_numbers(column: Column, encoding: Encoding) -> Steps:
         if column.first_year != cells.FIRST_YEAR:  # pandas has its own century
             first = (pd.Timestamp(column.first_year, 1, 1) - pd.Timestamp(0)).days
             steps += [methodcaller("sub", first), methodcaller("mod", CENTURY_DAYS), methodcaller("add", first)]
-        for start, stop in marked_days(column, further) if encoding.plan.switches.marks_by_value else ():
+        for start, stop in marked_days(column, further) if encoding.marks_by_value else ():
             steps += [methodcaller("mask", methodcaller("between", start, stop))]
     elif column.kind == "duration":
         steps = [pd.to_timedelta, days]

@@ -5,6 +5,8 @@ from typing import Any
 
 import msgspec
 
+from goco_mpi.upgrade.tables import formats_with_other_blocks
+
 
 class DataIdentity(msgspec.Struct, frozen=True):
     """The rows from files with which a run was made. Its experiment alone determines built-in data.
@@ -22,6 +24,8 @@ class DataIdentity(msgspec.Struct, frozen=True):
         Whether the checksum takes a narrow table as CSR rows, as for runs that began up to 0.4.0.
     sketches : dict
         For a model of the user, whose checksum only covers its shards; see `goco_mpi.data.own_model.sketches`.
+    other_blocks : tuple of str
+        The formats whose large files had other blocks than today when the checksum was taken.
     """
 
     checksum: str
@@ -31,6 +35,7 @@ class DataIdentity(msgspec.Struct, frozen=True):
     n_ranks: int = 0
     expands_tables: bool = True
     sketches: dict[str, list[float]] = msgspec.field(default_factory=dict)
+    other_blocks: tuple[str, ...] = ()
 
 
 def identity_in(document: Mapping[str, Any]) -> DataIdentity | None:
@@ -40,7 +45,8 @@ def identity_in(document: Mapping[str, Any]) -> DataIdentity | None:
     except msgspec.ValidationError:
         return None
     n_ranks = found.n_ranks or document.get("environment", document).get("n_ranks", 0)  # of a run up to 0.3.0
-    return msgspec.structs.replace(found, n_ranks=n_ranks)
+    other_blocks = found.other_blocks or formats_with_other_blocks(document.get("config", {}))
+    return msgspec.structs.replace(found, n_ranks=n_ranks, other_blocks=other_blocks)
 
 
 def entry(identity: DataIdentity | None) -> dict[str, Any]:

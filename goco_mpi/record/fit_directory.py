@@ -29,13 +29,14 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.config.switches import BY_ALL_ROWS, BY_FIRST_ROWS, TABLE_RULES
+from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.errors import DISK_FAULTS, ArgumentError, InputError
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record.atomic_files import atomic_file, cancel_files, is_plain_file, refresh, write_trial
 from goco_mpi.record.flatten import restore
 from goco_mpi.record.own_files import check_kind, in_the_way, without_marker
 from goco_mpi.record.run_listing import PREPARATION, PREPARATION_ARRAYS, has_only_arrays
+from goco_mpi.upgrade.tables import recorded_fit
 
 FILE, CHECKPOINT, MODEL = "fit.json", "checkpoint.npz", "model.npz"
 SCHEMA_VERSION = 1
@@ -95,8 +96,8 @@ class FitRecord:
         Orders the records of a fit: the number of its start, whether it has ended, and numbers that grow within these.
     path : dict or None
         The scores of the penalties so far, if the fit chooses one; see `goco_mpi.linear.paths.plan`.
-    table_rules : int or None
-        As ``data.table_rules``. Version 0.2.0 and earlier ones have not stored them.
+    reader_options : tuple of ReaderOption
+        Those with which its table is read.
     """
 
     estimator: str
@@ -115,7 +116,7 @@ class FitRecord:
     warnings: list[str] = field(default_factory=list)
     ranks: list[RankWork] = field(default_factory=list)
     path: dict[str, Any] | None = None
-    table_rules: int | None = None
+    reader_options: tuple[ReaderOption, ...] = ()
     piece_sizes: list[int] = field(default_factory=list)
     moments: list[float] = field(default_factory=list)
     absent: dict[int, str] = field(default_factory=dict)
@@ -133,14 +134,12 @@ def _has_progress(out: Path) -> bool:
     return is_fit(out) and ((out / CHECKPOINT).exists() or (out / MODEL).exists())
 
 
-def table_rules(out: Path) -> int:
-    """Return the rules for tables with which the fit in a directory has begun, or else the present ones."""
+def reader_options(out: Path) -> tuple[ReaderOption, ...]:
+    """Return the options that give the columns with which the fit in a directory has begun, if there is one."""
     with contextlib.suppress(InputError, OSError):  # `begin` reports that
         if _has_progress(out):
-            record = read(out)
-            of_release = BY_ALL_ROWS if record.sketch else BY_FIRST_ROWS
-            return of_release if record.table_rules is None else record.table_rules
-    return TABLE_RULES
+            return read(out).reader_options
+    return ()
 
 
 def path_rules(out: Path) -> int | None:
@@ -363,7 +362,7 @@ def read(out: Path) -> FitRecord:
 
 
 def _decode(out: Path) -> FitRecord:
-    return msgspec.json.decode((out / FILE).read_bytes(), type=FitRecord)
+    return msgspec.convert(recorded_fit(msgspec.json.decode((out / FILE).read_bytes())), FitRecord, str_keys=True)
 
 
 def _checked(out: Path, record: FitRecord) -> FitRecord:

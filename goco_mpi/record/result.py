@@ -171,8 +171,8 @@ def after_loss(result: Result, later: Outcome) -> Result:
 
 def read_result(path: Path) -> Result:
     """Return the result of a finished run, from its run directory."""
-    from goco_mpi.config.reading import parse_config
+    from goco_mpi.config.reading import recorded_config
     from goco_mpi.record.run_directory import read_outcome, read_run
 
     run = read_run(path)
-    return result_of(parse_config(run.run["config"]), read_outcome(run))
+    return result_of(recorded_config(run.run["config"]), read_outcome(run))

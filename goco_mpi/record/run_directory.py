@@ -127,9 +127,9 @@ class RunRecord:
     @property
     def experiment(self) -> dict[str, Any]:
         """The keys of the experiment, with dots. Those that its release did not know have their defaults."""
-        from goco_mpi.config.reading import flat  # most ranks of a run read no experiment file
+        from goco_mpi.config.reading import recorded_keys  # most ranks of a run read no experiment file
 
-        return flat({**to_dict(RunConfig()), "method": {}}) | flat(self.run["config"])
+        return recorded_keys({**to_dict(RunConfig()), "method": {}}) | recorded_keys(self.run["config"])
 
     @property
     def has_own_model(self) -> bool:

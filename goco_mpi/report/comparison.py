@@ -100,7 +100,7 @@ def history_of(run: RunRecord) -> History:
 
 def _identity(run: RunRecord) -> dict[str, Any]:
     """Return the keys of a run's experiment without the seed, its number of ranks, and whether it is simulated."""
-    keys = {key: value for key, value in run.experiment.items() if key not in ("seed", "data.table_rules")}
+    keys = {key: value for key, value in run.experiment.items() if key != "seed"}
     return keys | {key: run.run["environment"].get(key) for key in ("n_ranks", "simulated")}
 
 

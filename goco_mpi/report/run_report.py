@@ -17,7 +17,7 @@ from goco_mpi.config.default_method import EXACT
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.own_model_keys import has_own_model, is_used
 from goco_mpi.config.readable_config import readable_config
-from goco_mpi.config.reading import flat
+from goco_mpi.config.reading import flat, recorded_keys
 from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.core import mixing, mixing_matrix
 from goco_mpi.errors import InputError
@@ -374,5 +374,5 @@ def changed_keys(config: dict[str, Any]) -> dict[str, tuple[Any, bool]]:
             defaults = readable_config({"method": {"kind": config["method"]["kind"]}})
     values = flat(json.loads(json.dumps(to_dict(defaults))))  # the same types as in run.json
     values["method.kind"] = RunConfig().method.kind
-    used = {key: value for key, value in flat(config).items() if not has_own_model(config) or is_used(key)}
+    used = {key: value for key, value in recorded_keys(config).items() if not has_own_model(config) or is_used(key)}
     return {key: (value, key not in values or value != values[key]) for key, value in used.items()}

@@ -31,8 +31,8 @@ from goco_mpi.report.scaling_notes import (
 N_SAMPLES = "data.synthetic.n_samples"
 PROBLEM = ("data.", "model.")
 """Beginnings of the keys that must be the same in all runs."""
-BY_METHOD_OR_SIZE = ("data.partition", "data.shards", "data.table_rules", N_SAMPLES)
-"""Keys of the problem that may differ: their defaults depend on the method, the release or the number of ranks."""
+BY_METHOD_OR_SIZE = ("data.partition", "data.shards", N_SAMPLES)
+"""Keys of the problem that may differ: their defaults depend on the method or the number of ranks."""
 NO_EFFECT = (
     "seed",
     "record.",

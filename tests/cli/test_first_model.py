@@ -199,6 +199,5 @@ def test_run_of_a_table_names_init(goco, name):
 
 
 def test_only_the_table_of_switches_compares_versions():
-    package, names = Path(goco_mpi.__file__).parent, "edition|table_rules"
-    pattern = re.compile(rf"\b({names})\s*(<|>|[<>!=]=)\s*(\d|(?!TABLE_RULES)[A-Z])")
+    package, pattern = Path(goco_mpi.__file__).parent, re.compile(r"\bedition\s*(<|>|[<>!=]=)\s*[\dA-Z]")
     assert [path.name for path in package.rglob("*.py") if pattern.search(path.read_text())] == []

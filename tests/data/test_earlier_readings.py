@@ -32,7 +32,7 @@ def test_a_notice_names_the_key_for_categories_of_dates(cells, capsys):
     (notice,) = capsys.readouterr().err.splitlines()
     assert "'x'" in notice
     assert "data.categories" in notice
-    for keys, n_features in ({"categories": ["x"]}, 2), ({"dates": ["x"]}, 1), ({"table_rules": 1}, 2):
+    for keys, n_features in ({"categories": ["x"]}, 2), ({"dates": ["x"]}, 1):
         assert len(Ridge().fit({"source": source, **keys}, "y").coef_) == n_features
         assert "data.categories" not in capsys.readouterr().err
 

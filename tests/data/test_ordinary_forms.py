@@ -87,10 +87,10 @@ def n_rows_read(name="t.csv", **keys):
 def test_rows_between_stray_quotes_do_not_vanish(separator, place, first, last, end, name):
     text = end.join(with_stray_quotes(films(separator, place), first, last)).encode()
     Path(name).write_bytes(gzip.compress(text) if name.endswith(".gz") else text)
-    with pytest.raises(InputError, match=rf"joins {last - first + 1} rows .* row {first - 1} .*data\.quotes = false"):
+    with pytest.raises(InputError, match=rf"joins {last - first + 1} rows .* row {first - 1} .* = false.*'unchecked'"):
         n_rows_read(name)
     assert n_rows_read(name, quotes=False) == N_ROWS
-    assert n_rows_read(name, table_rules=6) == N_ROWS - (last - first)
+    assert n_rows_read(name, quotes="unchecked") == N_ROWS - (last - first)
 
 
 @pytest.mark.variants("all")
@@ -127,10 +127,11 @@ def test_an_address_or_a_review_beside_one_number_is_one_cell(text, every):
 def test_predictions_do_not_lose_rows_between_stray_quotes(goco):
     Path("t.tsv").write_text("\n".join(films()))
     Path("new.tsv").write_text("\n".join(with_stray_quotes(films(), 2000, 2003)))
-    LinearRegression(out="fit").fit({"source": "t.tsv", "ignore": ["title"], "table_rules": 6}, "y")
+    LinearRegression(out="fit").fit({"source": "t.tsv", "ignore": ["title"], "quotes": "unchecked"}, "y")
     assert "data.quotes = false" in goco("predict", "fit", "new.tsv", "--out", "p.csv", code=2)[1]
     assert not Path("p.csv").exists()
     assert goco("predict", "fit", "new.tsv", "--set", "data.quotes=false")[0].count("\n") == 1 + N_ROWS
+    assert goco("predict", "fit", "new.tsv", "--set", "data.quotes=unchecked")[0].count("\n") == N_ROWS - 2
 
 
 @pytest.mark.variants("all")

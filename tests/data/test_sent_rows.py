@@ -149,11 +149,6 @@ def test_a_large_row_group_is_decoded_once_in_parts(tmp_path, monkeypatch, n_thr
     assert [decoded[name] for name in ("x", "weight", "offset")] == [N] * 3
 
 
-def test_earlier_table_rules_keep_whole_row_groups(tmp_path):
-    (held,) = load(tmp_path / "t.parquet", n_ranks=1, table_rules=4)
-    assert len(held.source.blocks) == 1
-
-
 def test_a_sample_has_whole_row_groups(tmp_path, monkeypatch):
     monkeypatch.setattr(block_files, "UNSAMPLED_BYTES", 0)
     TABLE.to_parquet(path := tmp_path / "t.parquet")

@@ -17,7 +17,6 @@ from sklearn import linear_model
 
 import goco_mpi
 from goco_mpi.cli.main import main
-from goco_mpi.config import compatibility
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import bins, derived, frames
 
@@ -183,14 +182,13 @@ def test_a_notice_names_a_column_with_far_fewer_bins(capsys):
     assert re.findall(r"'(\w+)' gets only (\d+) of 16 bins", capsys.readouterr().err) == [("rare", "2")]
 
 
-def test_too_many_edges_are_refused_except_by_earlier_rules(goco, monkeypatch):
-    monkeypatch.setattr(compatibility, "AUTO_CATEGORIES", 1)
+def test_too_many_edges_are_refused(goco, monkeypatch):
+    monkeypatch.setattr(derived, "AUTO_CATEGORIES", 1)
     said = "bins must have at most 1 edges per column. Got 2 for 'age'"
     assert said in goco("run", "e.toml", code=2)
     for arguments in (sales(), sales().y), ("t.csv", "y"):
         with pytest.raises((ValueError, goco_mpi.InputError), match=said):
             goco_mpi.Ridge(**KEYS).fit(*arguments)
-    goco_mpi.Ridge(**KEYS).fit({"source": "t.csv", "table_rules": 5}, "y")
 
 
 @pytest.mark.parametrize("limit", [3, 9])

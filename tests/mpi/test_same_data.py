@@ -115,13 +115,6 @@ def test_a_finished_run_reads_only_files_that_changed(session, folder, monkeypat
     np.testing.assert_array_equal(resume(folder, data, 2).x, expected)
 
 
-def test_an_unchanged_table_under_other_rules_is_refused(session, folder):
-    data = session.from_root(lambda: write("csv", folder))
-    resume(folder, data | {"table_rules": 1}, 2)
-    with pytest.raises(InputError, match=r"data\.table_rules was 1\. Got 2"):
-        resume(folder, data | {"table_rules": 2}, 4)
-
-
 def test_a_change_behind_a_link_in_hdf5_is_found(session, folder, monkeypatch):
     monkeypatch.setattr(same_data, "COARSEST_TIME_S", -1.0)
 
@@ -190,7 +183,7 @@ def test_earlier_run_resumes_with_the_key_for_its_reading(session, folder):
     def make_earlier():
         for path in [folder / "run" / "run.json", *folder.glob("run.checkpoints/*/complete.json")]:
             document = json.loads(path.read_text())
-            for key in "first_year", "numbers", "table_rules":
+            for key in "first_year", "numbers", "reader_options":
                 del document["config"]["data"][key]
             document["data"]["files"] = None
             path.write_text(json.dumps(document))

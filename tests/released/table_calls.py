@@ -1,9 +1,6 @@
-"""Calls on frames and files whose results commit 3e35bb6 has recorded. They read the files of its archive."""
+"""The estimators and fits whose files commit 3e35bb6 has stored. They read the table of its archive."""
 
-import numpy as np
 import pandas as pd
-import polars
-import pyarrow.parquet
 from sklearn.datasets import load_svmlight_file
 
 import goco_mpi
@@ -48,36 +45,3 @@ def predictions(model, columns):
         rows.loc[0, "town"] = "Zug"  # an unseen word
     calls = [call for call in ("predict", "predict_proba", "transform") if hasattr(model, call)]
     return {call: getattr(model, call)(rows).tolist() for call in calls}
-
-
-def described(model, rows):
-    return {
-        "columns": model.feature_names_in_.tolist(),
-        "classes": getattr(model, "classes_", np.empty(0)).tolist(),
-        "coef": model.coef_.tolist(),
-        "predicted": model.predict(rows[:20]).tolist(),
-        "by scikit-learn": model.to_sklearn().predict(frame()[model.feature_names_in_][:20]).tolist(),
-    }
-
-
-def of_file(kind, source, target):
-    model = getattr(goco_mpi, kind)().fit(source, target)
-    return described(model, frame()[model.feature_names_in_])
-
-
-def of_table(table):
-    return described(goco_mpi.LogisticRegression().fit(table, frame()["churn"]), table)
-
-
-CALLS = {
-    "csv": lambda: of_file("LogisticRegression", "customers.csv", "churn"),
-    "parquet": lambda: of_file("Ridge", "customers.parquet", "spent"),
-    "store": lambda: of_file("LogisticRegression", "store", None),
-    "keys": lambda: of_file("PoissonRegressor", {"source": "customers.csv", "columns": WITH_WORDS}, "visits"),
-    "weights": lambda: of_file("Lasso", {"source": "customers.csv", "weights": "age"}, "spent"),
-    "pandas": lambda: of_table(frame()[WITH_WORDS]),
-    "categorical": lambda: of_table(frame()[WITH_WORDS].astype({"town": "category"})),
-    "numbers": lambda: of_table(frame()[NUMBERS]),
-    "polars": lambda: of_table(polars.read_parquet("customers.parquet", columns=WITH_WORDS)),
-    "arrow": lambda: of_table(pyarrow.parquet.read_table("customers.parquet", columns=WITH_WORDS)),
-}

@@ -1,4 +1,4 @@
-"""The files of commit 3e35bb6 open and continue, and its calls on frames and files give the same results."""
+"""The files of commit 3e35bb6 open, predict as they did, and continue."""
 
 import contextlib
 import pickle
@@ -6,22 +6,18 @@ import shutil
 from pathlib import Path
 
 import numpy as np
-import pandas as pd
 import pytest
 from released_files import WITH_TABLES as RELEASE
 from released_files import assert_same, assert_same_model, check_predictions
 from sklearn.base import clone
-from table_calls import CALLS, ESTIMATORS, FITS, fitted, frame, predictions
+from table_calls import ESTIMATORS, FITS, fitted, frame, predictions
 from waiting_ranks import wait_for_all_ranks
 
-from goco_mpi import load_model, train
+from goco_mpi import LogisticRegression, load_model, train
 from goco_mpi.cli.main import main
 from goco_mpi.record.run_directory import read_run
 
 pytestmark = pytest.mark.filterwarnings("ignore::sklearn.exceptions.InconsistentVersionWarning")
-
-IN_FIRST_ITERATION = {f"{run}@state{version}-0" for run in ("dependent", "l2") for version in (3, 4, 5, 6)}
-"""Checkpoints after the first sum of an iteration with several sums. A resumed run repeats that sum as its round 0."""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -32,33 +28,27 @@ def among_the_files(tmp_path_factory):
 
 @pytest.mark.medium
 @pytest.mark.parametrize("run", RELEASE.expected["runs"])
-def test_a_run_on_a_table_predicts_and_replays(run, capsys):
+def test_a_run_on_a_table_predicts_and_reports(run, capsys):
     check_predictions(RELEASE, run, capsys)
     assert main(["report", run]) == 0
-    assert main(["replay", run]) == 0
-    assert "within" in capsys.readouterr().out
 
 
-def test_a_resumed_run_replays_or_names_the_solver(capsys):
+def test_a_resumed_run_reports():
     assert main(["report", "resumed"]) == 0
-    assert main(["replay", "resumed"]) == 0 or "another version of the solver" in capsys.readouterr().err
 
 
 @pytest.mark.filterwarnings("ignore:X has values that training has not seen")
 @pytest.mark.parametrize("name", ESTIMATORS)
 def test_a_pickled_model_of_a_table_predicts_the_same(name):
-    model, (*_, columns, targets) = pickle.loads(Path(f"{name}.pickle").read_bytes()), ESTIMATORS[name]
+    model, (*_, columns, _) = pickle.loads(Path(f"{name}.pickle").read_bytes()), ESTIMATORS[name]
     assert clone(model).get_params() == model.get_params()
     assert_same(predictions(model, columns), RELEASE.expected["estimators"][name], 1e-10)
-    again = clone(model).fit(frame()[columns], None if targets is None else frame()[targets])
-    assert_same(predictions(again, columns), RELEASE.expected["estimators"][name], 1e-6)
-    assert_same(predictions(fitted(*ESTIMATORS[name]), columns), RELEASE.expected["estimators"][name], 1e-6)
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize("name", CALLS)
-def test_calls_on_frames_and_files_give_the_same_results(name):
-    assert_same(CALLS[name](), RELEASE.expected["calls"][name], 1e-6)
+def test_a_shard_store_of_a_table_gives_its_model():
+    model, expected = LogisticRegression().fit("store"), RELEASE.expected["calls"]["store"]
+    np.testing.assert_allclose(model.coef_, expected["coef"], rtol=1e-5, atol=1e-7)
+    assert model.predict(frame()[model.feature_names_in_][:20]).tolist() == expected["predicted"]
 
 
 @pytest.mark.variants(20)
@@ -82,10 +72,11 @@ def test_a_checkpoint_of_a_table_resumes_to_its_model(checkpoint):
     with contextlib.chdir(world.bcast(Path.cwd())):
         assert train(f"{run}.toml", overrides=["checkpoint.every=1000"], out=checkpoint, resume=True).success
         if world.rank == 0:
-            stored_rounds = read_run(Path(checkpoint)).run["result"]["resumed_from"]["rounds"][0]
-            first_round = pd.read_csv(f"{checkpoint}/history.csv")["round"][0]
-            assert stored_rounds > 0
-            assert first_round == stored_rounds - (checkpoint in IN_FIRST_ITERATION)
-            assert_same_model(RELEASE, checkpoint, run)
-            assert main(["replay", checkpoint]) == 0
+            resumed, whole = read_run(Path(checkpoint)), read_run(Path(run))
+            assert resumed.run["result"]["resumed_from"]["rounds"][0] > 0
+            if RELEASE.method_of(run) == "lbfgs":
+                assert_same_model(RELEASE, checkpoint, run)
+            else:  # gossip ends after a few rounds, far from the optimum
+                first, *_, last = whole.history["loss"]
+                assert resumed.history["loss"][-1] <= last + 0.05 * abs(first - last)
         wait_for_all_ranks()

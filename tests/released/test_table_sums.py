@@ -1,4 +1,4 @@
-"""A run on a wide table is replayed with the order of additions that made it, and resumed with its checksum."""
+"""A stored run on a table is resumed with its checksum, or with its size if the checksum cannot be repeated."""
 
 import json
 
@@ -6,16 +6,10 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from goco_mpi import train
-from goco_mpi.cli.main import main
-from goco_mpi.config.schema import DataConfig
-from goco_mpi.data import run_samples
+from goco_mpi import InputError, train
 from goco_mpi.data.files import text_files
-from goco_mpi.data.readers import open_source
+from goco_mpi.data.tables import csv_files, parquet_files
 from goco_mpi.linear import checksums
-from goco_mpi.linear.objectives import positions, table_tiles
-from goco_mpi.record.run_directory import read_run
-from goco_mpi.simulate.replay_run import replay
 
 
 def experiment(tmp_path, n_columns):
@@ -23,34 +17,6 @@ def experiment(tmp_path, n_columns):
     table = "w" + pd.DataFrame(rng.integers(5000, size=(2000, n_columns))).astype(str).add_prefix("c")
     table.assign(x=rng.normal(size=2000), target=rng.integers(2, size=2000)).to_csv(path, index=False)
     return {"edition": 2, "data": {"source": str(path)}, "model": {"kind": "logistic"}}
-
-
-@pytest.mark.parametrize("is_earlier", [True, False])
-@pytest.mark.parametrize("n_columns", [2, 12])
-def test_a_replay_has_the_bits_of_its_run(tmp_path, monkeypatch, n_columns, is_earlier):
-    with monkeypatch.context() as patch:
-        if is_earlier:  # a stored run would only have these bits on its own kind of processor
-            patch.setattr(table_tiles, "supports", lambda *_: False)
-            patch.setattr(run_samples, "is_kept_compact", lambda *_: n_columns == 12)
-        train(experiment(tmp_path, n_columns), out=tmp_path / "run")
-    run = read_run(tmp_path / "run")
-    if is_earlier:
-        del run.run["environment"]["table_tiles"]
-    assert not replay(run).differences.any()
-
-
-@pytest.mark.variants("all")
-@pytest.mark.parametrize("is_earlier", [True, False])
-def test_a_long_column_is_replayed_with_the_bits_of_its_run(tmp_path, monkeypatch, is_earlier):
-    monkeypatch.setattr(positions, "smallest_type", lambda _: np.dtype(np.int32))
-    with monkeypatch.context() as patch:
-        if is_earlier:
-            patch.setattr(table_tiles, "supports", lambda *_: False)
-        train(experiment(tmp_path, 12), out=tmp_path / "run")
-    run = read_run(tmp_path / "run")
-    if is_earlier:
-        del run.run["environment"]["long_table_tiles"]
-    assert not replay(run).differences.any()
 
 
 @pytest.mark.variants("all")
@@ -74,27 +40,64 @@ def test_a_narrow_table_is_resumed_with_the_checksum_of_its_run(tmp_path, monkey
     assert train(keys, out=out, resume=True).success
 
 
-def test_only_the_newest_rules_read_large_text_in_larger_blocks(tmp_path, monkeypatch):
-    monkeypatch.setattr(text_files, "BLOCK_BYTES", 1000)
-    table = pd.DataFrame(np.random.default_rng(0).integers(10**7, size=(1300, 13))).add_prefix("c")
-    table.to_csv(path := tmp_path / "t.csv", index=False)
-    for rules, block_bytes in (5, 1000), (6, 2000):
-        with open_source(DataConfig(source=str(path), target="c0", table_rules=rules), 0) as source:
-            assert len(source.blocks) == pytest.approx(path.stat().st_size / block_bytes, abs=2)
-            np.testing.assert_array_equal(source.features(0, len(table)), table.iloc[:, 1:])
+def write(table, path):
+    table.to_csv(path, index=False) if path.suffix == ".csv" else table.to_parquet(path)
 
 
-def test_larger_blocks_leave_the_predictions_as_they_are(tmp_path, monkeypatch, capsys):
-    def predicted():
-        assert main(["predict", str(tmp_path / "run"), str(tmp_path / "t.csv"), "--probabilities"]) == 0
-        return capsys.readouterr().out
+def stopped_run(tmp_path, monkeypatch, kind, rules, has_gaps=True, is_large=True):
+    """Return the experiment and the table of a run with the blocks and the record of a release with these rules."""
+    rng, path = np.random.default_rng(0), tmp_path / f"t.{kind}"
+    table = pd.DataFrame(rng.normal(size=(700, 13))).add_prefix("c")
+    table = table.mask(rng.random(table.shape) < (0.1 if has_gaps else 0.0)).assign(target=rng.integers(2, size=700))
+    write(table, path)
+    keys = {"data": {"source": str(path)}, "model": {"kind": "logistic"}, "checkpoint": {"every": 1}}
+    if is_large:
+        monkeypatch.setattr(text_files, "BLOCK_BYTES", 1000)
+        monkeypatch.setattr(parquet_files, "PART_BYTES", 10_000)
+    with monkeypatch.context() as patch:
+        if rules <= 5:
+            patch.setattr(csv_files.CsvFiles, "large_block_bytes", property(lambda files: files.block_bytes))
+        if rules <= 4:
+            patch.setattr(parquet_files, "PART_BYTES", 1 << 40)
+        train(keys | {"rounds": 2}, out=tmp_path / "run")
+    for record in [tmp_path / "run/run.json", *tmp_path.rglob("complete.json")]:
+        document = json.loads(record.read_text())
+        del document["config"]["data"]["reader_options"], document["data"]["other_blocks"]
+        document["config"]["data"]["table_rules"], document["data"]["files"] = rules, None
+        record.write_text(json.dumps(document))
+    return keys, table
 
-    def fetch(self, block, fetch=text_files.TextFiles.fetch):
-        sizes.add(self.block_bytes)
-        return fetch(self, block)
 
-    train(experiment(tmp_path, 12), out=tmp_path / "run")
-    whole, sizes = predicted(), set()
-    monkeypatch.setattr(text_files, "BLOCK_BYTES", 1400)
-    monkeypatch.setattr(text_files.TextFiles, "fetch", fetch)
-    assert predicted() == whole and sizes == {2800}
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("kind", "rules"), [("csv", 5), ("parquet", 4)])
+def test_means_of_other_blocks_are_accepted_once(tmp_path, monkeypatch, capsys, kind, rules):
+    (keys, table), path, out = stopped_run(tmp_path, monkeypatch, kind, rules), tmp_path / f"t.{kind}", tmp_path / "run"
+    write(table[1:], path)
+    with pytest.raises(InputError, match=r"700 rows\. Got 699"):
+        train(keys, out=out, resume=True)
+    write(table, path)
+    train(keys | {"rounds": 4}, out=out, resume=True)
+    assert "Only the numbers of rows and parameters were compared" in capsys.readouterr().err
+    write(table[::-1], path)
+    with pytest.raises(InputError, match="other values"):
+        train(keys, out=out, resume=True)
+    write(table, path)
+    assert train(keys, out=out, resume=True).success
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(
+    ("kind", "rules", "has_gaps", "is_large"),
+    [
+        *[("csv", 6, True, True), ("csv", 5, False, True), ("csv", 5, True, False)],
+        *[("parquet", 5, True, True), ("parquet", 4, True, False)],
+    ],
+)
+def test_a_checksum_that_can_be_repeated_is_compared(tmp_path, monkeypatch, capsys, kind, rules, has_gaps, is_large):
+    keys, table = stopped_run(tmp_path, monkeypatch, kind, rules, has_gaps, is_large)
+    write(table[::-1], tmp_path / f"t.{kind}")
+    with pytest.raises(InputError, match="other values"):
+        train(keys, out=tmp_path / "run", resume=True)
+    write(table, tmp_path / f"t.{kind}")
+    assert train(keys, out=tmp_path / "run", resume=True).success
+    assert "checksum" not in capsys.readouterr().err

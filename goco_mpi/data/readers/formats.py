@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from goco_mpi.config.data_keys import TABLE_KEYS, DataConfig
+from goco_mpi.config.data_keys import TABLE_KEYS, UNCHECKED, DataConfig
 from goco_mpi.config.data_source import NO_PATHS, NO_TARGET, split_source
 from goco_mpi.config.store_manifest import MANIFEST, is_store
 from goco_mpi.data.files.listing import DataFile, list_files, suffix_of
@@ -61,6 +61,8 @@ def find_files(config: DataConfig) -> tuple[str, list[DataFile]]:
         if kind == STORE and key in ("groups", "time"):  # the store has fixed them
             continue
         if key == "max_categories" and config.max_categories == "auto":  # an edition sets it for any source
+            continue
+        if key == "quotes" and config.quotes == UNCHECKED:  # it only leaves out a check
             continue
         if kind not in formats and getattr(config, key) != getattr(DataConfig(), key):
             raise InputError(

@@ -14,9 +14,9 @@ import pyarrow as pa
 import pyarrow.csv
 from msgspec.structs import asdict
 
-from goco_mpi.config.data_keys import SEPARATOR_NAMES
+from goco_mpi.config.data_keys import SEPARATOR_NAMES, UNCHECKED
+from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import DataConfig, replace
-from goco_mpi.config.switches import WITH_FILLED_BINS
 from goco_mpi.data.compiled_text import compiled, contains
 from goco_mpi.data.files import text_files
 from goco_mpi.data.files.backslashes import are_escapes, unescaped, with_doubled_quotes
@@ -54,26 +54,27 @@ class CsvFiles(text_files.TextFiles, TableFiles):
 
     def __init__(self, config: DataConfig, files: Sequence[DataFile], trained: Encoding | None = None) -> None:
         super().__init__(files)
-        self._refuses_quoted_rows = config.switches.refuses_quoted_rows  # also for a model of earlier rules
+        options = config.reader_options
+        self._allows_second_header = trained.allows_second_header if trained else ReaderOption.SECOND_HEADER in options
         if trained:
-            config = replace(
-                config, table_rules=trained.table_rules, **_inherited(trained, config, ("encoding", "quotes"))
-            )
-        if not config.switches.finds_layout:
+            config = replace(config, **_inherited(trained, config, ("encoding", "quotes")))
+        if ReaderOption.NO_BACKSLASHES in options and config.backslashes is None:
+            config = replace(config, backslashes=False)
+        if ReaderOption.PLAIN_LAYOUT in options:
             config = replace(config, header=True, skip_rows=0, separator=config.separator or ",")
         self.config, self.notices, self._has_switched = config, [], False
         assumed = _inherited(trained, config, ["backslashes"]) if trained else {}
-        self.backslashes = config.quotes and bool(assumed.get("backslashes", config.backslashes))
-        lacks_rules = trained is not None and trained.grouped is None and trained.is_plain  # as a model of an array
-        if config.quotes and config.backslashes is None and assumed.get("backslashes", True):
-            self.checks_backslashes = config.switches.finds_backslashes or lacks_rules
+        self.backslashes = config.has_quotes and bool(assumed.get("backslashes", config.backslashes))
+        if config.has_quotes and config.backslashes is None and assumed.get("backslashes", True):
+            self.checks_backslashes = True
+        self._refuses_quoted_rows = config.quotes is True and ReaderOption.UNCHECKED_QUOTES not in options
         try:
             decoded(b"a", config.encoding)
         except LookupError, ValueError:
             raise InputError(f"data.encoding must be a name such as 'cp1251'. Got {config.encoding!r}.") from None
         first = self._as_trained(trained) if trained else self._find(0, config, [config.target or "target"])
         self._layouts, self.has_header, self.has_titles = {0: first}, first.has_header, bool(first.titles)
-        self.separator, self.separators = first.separator, first.separator.encode() * config.quotes
+        self.separator, self.separators = first.separator, first.separator.encode() if config.has_quotes else b""
         self.block_bytes *= min(32, 1 + len(first.names) // COLUMNS_PER_BLOCK)
         if first.titles:
             self.notices.append(f"skipped above the table: {listed(first.titles, 3)}. Or set data.skip_rows.")
@@ -97,8 +98,6 @@ class CsvFiles(text_files.TextFiles, TableFiles):
     @property
     def large_block_bytes(self) -> int:
         """See `BlockFiles`."""
-        if not self.config.switches.enlarges_blocks:
-            return self.block_bytes
         by_width = 1 + len(self.stored_names(0)) // COLUMNS_PER_LARGE_BLOCK
         by_size = unpacked_bytes(self.files) // (MIN_LARGE_BLOCKS * text_files.BLOCK_BYTES)
         return max(self.block_bytes, text_files.BLOCK_BYTES * min(by_width, by_size, MAX_GROWTH))
@@ -234,7 +233,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         """See `TableFiles`."""
         layout, (place,) = self._layout(block.file), self.names(block.file).places([name])
         text = decoded(self.fetch(block)(), self.config.encoding).encode()
-        if place >= len(layout.names) or not self.config.quotes or b'"' not in text:
+        if place >= len(layout.names) or not self.config.has_quotes or b'"' not in text:
             return set()
         bare_as_nulls = {"null_values": words, "strings_can_be_null": True, "quoted_strings_can_be_null": False}
         (column,) = self._parse(text, layout, {place: False}, [], **bare_as_nulls)
@@ -262,7 +261,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         layout, table = self._layout(block.file), None
         with as_input_error(f"{self.subject(block.file)} is not a CSV file", CellError):
             text = as_utf8(content, self.config.encoding)
-            if self.config.switches.refuses_second_header:
+            if not self._allows_second_header:
                 self._check_one_header(text, layout)
             if any(places.values()):
                 with contextlib.suppress(pa.ArrowInvalid):
@@ -277,10 +276,10 @@ class CsvFiles(text_files.TextFiles, TableFiles):
             row = wrong[0]
             found = f"Expected {row.expected_columns} columns, got {row.actual_columns}"
             advice = f"Correct the line, or set data.separator (now {layout.separator!r}) or data.skip_rows."
-            advice += text_files.QUOTES_ADVICE * (self.config.quotes and '"' in row.text)
+            advice += text_files.QUOTES_ADVICE * (self.config.has_quotes and '"' in row.text)
             advice += text_files.BACKSLASH_ADVICE * ('\\"' in row.text)
             raise CellError(f" is not a CSV file: {found}", (row.number or 1) - 1, f": {row.text[:60]!r}. {advice}")
-        if self._refuses_quoted_rows and self.config.quotes:
+        if self._refuses_quoted_rows:
             self._check_quotes(text, len(table[0]), layout)
         return len(table[0]), table
 
@@ -295,7 +294,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
                 f" has a quote that joins {n_joined} rows into one. It opens",
                 len(self._parse(text[:start], layout, {0: False}, [])[0]),
                 f": {line[:60]!r}.{text_files.QUOTES_ADVICE} If a cell does hold such lines, set "
-                f"data.table_rules = {WITH_FILLED_BINS}.",
+                f"data.quotes = {UNCHECKED!r}.",
             )
 
     def _check_one_header(self, text: bytes, layout: Layout) -> None:
@@ -342,7 +341,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
             ),
             pyarrow.csv.ParseOptions(
                 delimiter=layout.separator,
-                quote_char=self.config.quotes and '"',
+                quote_char=self.config.has_quotes and '"',
                 newlines_in_values=True,
                 ignore_empty_lines=not (
                     self.keeps_empty_lines and width == 1 and text

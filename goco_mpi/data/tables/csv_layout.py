@@ -178,14 +178,14 @@ def _lines(subject: str, text: bytes, start: int, is_all: bool, separator: str, 
     while start < len(text) and len(lines) < MAX_LINES:
         if skipped := blank.match(text, start):
             start = skipped.end()
-        stop = line_end(text, start, start, separator.encode() * config.quotes) or is_all * len(text)
+        stop = line_end(text, start, start, separator.encode() if config.has_quotes else b"") or is_all * len(text)
         if not stop:
             break
         line = decoded(text[start:stop], config.encoding).rstrip("\r\n")
         if line.count(separator) >= MAX_COLUMNS:
             raise InputError(f"{subject} must have at most {MAX_COLUMNS} columns. Got {line.count(separator) + 1}.")
         check_columns(subject, line.count(separator) + 1)
-        cells = cells_of(line, separator) if config.quotes else line.split(separator)
+        cells = cells_of(line, separator) if config.has_quotes else line.split(separator)
         if any(map(str.strip, cells)):
             lines.append(_Line(start, stop, line, cells))
         start = stop

@@ -4,13 +4,14 @@ Each takes one more pass over the parsed blocks. The edges of the bins come firs
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
 
 from goco_mpi.compute import threads
-from goco_mpi.config.data_keys import BINS_OF_PAIR, DEFAULT_BINS, DataConfig
+from goco_mpi.config.data_keys import AUTO_CATEGORIES, BINS_OF_PAIR, DEFAULT_BINS, DataConfig
+from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.data.tables.bins import Bins, ValueCounts
 from goco_mpi.data.tables.columns import Names, listed
 from goco_mpi.data.tables.encoding import Encoding
@@ -60,9 +61,15 @@ def derived_of(config: DataConfig, names: Names, features: Sequence[str], target
     """Return the bins and the pairs that the keys ask for, or raise an `InputError` before any rows are read."""
     given = config.bins if isinstance(config.bins, dict) else dict.fromkeys(config.bins, DEFAULT_BINS)
     given = {names.of_key("bins", name): value for name, value in given.items()}
-    bins = {
-        name: one if isinstance(one, int) else Bins(name, one, True, True, "float32") for name, one in given.items()
-    }
+    are_raw = ReaderOption.RAW_EDGES in config.reader_options
+    for name, edges in given.items():
+        if not isinstance(edges, int) and len(edges) > AUTO_CATEGORIES and not are_raw:
+            raise InputError(
+                f"data.bins must have at most {AUTO_CATEGORIES} edges per column. Got {len(edges)} for {name!r}. Give "
+                "fewer edges, or the number of bins."
+            )
+    rounding: Literal["never", "float32"] = "never" if are_raw else "float32"
+    bins = {name: one if isinstance(one, int) else Bins(name, one, True, True, rounding) for name, one in given.items()}
     found = Derived(bins, [(names.of_key("pairs", a), names.of_key("pairs", b)) for a, b in config.pairs])
     for name, key in found.columns.items():
         if name == target:
@@ -92,11 +99,11 @@ def with_derived(
 
     def bins_of(name: str, size: int | Bins) -> Bins:
         bins = Bins(name, (), columns[name].has_gaps, name in wanted.bins)
-        if config.switches.rounds_edges:
+        if ReaderOption.RAW_EDGES not in config.reader_options:
             bins = replace(bins, rounding="always" if name in found.singles else "float32")
         if isinstance(size, Bins):
             empty = (place for place in range(len(size.edges) + 1) if (name, place) not in found.filled)
-            return replace(bins, edges=size.edges, empty=tuple(empty) if config.switches.avoids_empty_bins else ())
+            return replace(bins, edges=size.edges, empty=tuple(empty))
         own = counts[name].as_decimals() if bins.rounding == "always" else counts[name]
         if not bins.is_feature and len(own.values) <= BINS_OF_PAIR:
             bins = replace(bins, is_feature=True, values=tuple(own.values.tolist()))

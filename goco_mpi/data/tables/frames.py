@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from goco_mpi.config.data_source import NO_TARGET
+from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.config.switches import TABLE_RULES, TableSwitches
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.parsed_source import CellError
@@ -38,21 +38,22 @@ FIRST_ROWS = 2000
 """Rows of each rank that propose the kinds of the columns."""
 
 
-def encoding_of(frame: Any, group: Ranks, rules: int = TABLE_RULES, keys: DataConfig | None = None) -> Encoding:
+def encoding_of(
+    frame: Any, group: Ranks, options: tuple[ReaderOption, ...] = (), keys: DataConfig | None = None
+) -> Encoding:
     """Return the encoding for the rows that the ranks of a group have together. Collective.
 
     ``keys`` may ask for bins and pairs.
     """
-    config, table = replace(keys or DataConfig(), target=NO_TARGET, table_rules=rules), {}
+    config, table = replace(keys or DataConfig(), target=NO_TARGET, reader_options=options), {}
 
     def own_names() -> list[str]:
-        table.update(_columns(frame, None, rules))
+        table.update(_columns(frame, None, ReaderOption.STORED_VALUES not in options))
         return list(table)
 
     def first_rows() -> Findings:
         with as_input_error("X cannot be read"):
-            # By the earlier rules, all rows of a frame count as its first ones.
-            first = _rows(table, 0, FIRST_ROWS) if config.switches.decides_by_all_rows else table
+            first = table if ReaderOption.FIRST_ROWS in options else _rows(table, 0, FIRST_ROWS)
             return Findings(evidence=reading.of_first_rows(first))
 
     def summarize(summary: TableSummary) -> tuple[str, Sequence[str]] | None:
@@ -97,7 +98,7 @@ def encoding_of(frame: Any, group: Ranks, rules: int = TABLE_RULES, keys: DataCo
 
 def features_of(frame: Any, encoding: Encoding) -> Any:
     """Return the features of a frame's rows: ndarray or csr_array. Its columns are found by name."""
-    return _features(_columns(frame, [column.name for column in encoding.columns], encoding.table_rules), encoding)
+    return _features(_columns(frame, [column.name for column in encoding.columns], encoding.as_printed), encoding)
 
 
 def offsets_of(frame: Any, encoding: Encoding) -> NDArray[np.float64] | None:
@@ -201,7 +202,7 @@ def _each_block(table: Mapping[str, Any], use: Callable[[dict[str, Any]], Any]) 
     return in_order(functools.partial(task, start) for start in range(0, max(1, n_rows), BLOCK_ROWS))
 
 
-def _columns(frame: Any, wanted: Sequence[str] | None, rules: int = TABLE_RULES) -> dict[str, Any]:
+def _columns(frame: Any, wanted: Sequence[str] | None, are_printed: bool = True) -> dict[str, Any]:
     """Return the wanted columns of a frame, or all, as Arrow arrays."""
     if not hasattr(frame, "columns"):
         raise InputError(f"X must be a data frame on every rank, as the model encodes it. Got {type(frame).__name__}.")
@@ -213,9 +214,7 @@ def _columns(frame: Any, wanted: Sequence[str] | None, rules: int = TABLE_RULES)
         with as_input_error(f"X: column {name!r} cannot be read"):
             values = _array(frame[labels[place]])
             check_cells("X", name, values)
-            table[name] = (
-                as_printed(values, _metadata(frame, place)) if TableSwitches(rules).reads_as_printed else values
-            )
+            table[name] = as_printed(values, _metadata(frame, place)) if are_printed else values
     return table
 
 

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 import msgspec
 import numpy as np
 
+from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.amounts import sign_of, without_sign
@@ -45,7 +46,7 @@ _RARE_TIMES = (
 )
 _MONTHS = ("%Y-%m", "%Y/%m", "%m/%Y", "%b %Y", "%B %Y", "%b-%Y")
 _USUAL_FORMS = tuple(day + time for day in _DAYS for time in _TIMES)
-"""The only forms beside ISO 8601 in a target, and under the first rules."""
+"""The only forms beside ISO 8601 in a target, and with `ReaderOption.USUAL_DATES`."""
 _ALL_FORMS = tuple(day + time for day in _DAYS + _RARE_DAYS for time in _TIMES + _RARE_TIMES)
 _LIKE_DATE = r"^(\d+[-/ ]\w+[-/ ]\d\d|\d\d+\.\d\d\.\d\d|\d+\.\d+\.\d{4}|\w+ \d+, \d{4}|\d\d?[A-Za-z]{3}\d\d)"
 _LIKE_TIME = (
@@ -166,11 +167,12 @@ def _of_digits(name: str, words: list[str], evidence: Evidence, rules: Rules) ->
     # A reader such as pandas leaves numbers as text if it does not know their mark for gaps.
     odd = sorted(mark for mark in evidence.marks if mark not in cells.NO_WORD and not mark.lstrip("-").isdigit())
     is_text = rules.is_typed and not +evidence.types
-    if not rules.config.switches.finds_codes:
+    if ReaderOption.NO_CODES in rules.config.reader_options:
         return Verdict(Column(name, "category" if is_text else "number"))
     padded = [word for word in words if word[0] == "0" and len(word) > 1]
     if is_text and not odd:
-        if not padded and rules.config.switches.finds_amounts and _are_amounts(name, words, evidence):
+        finds_amounts = ReaderOption.NO_AMOUNTS not in rules.config.reader_options
+        if not padded and finds_amounts and _are_amounts(name, words, evidence):
             doubt = "stores digits as text, and is read as numbers, as they hardly repeat"
             return Verdict(Column(name, "number"), doubt, as_codes)
         return Verdict(Column(name, "category"), "stores digits as text, and is read as categories", as_numbers)
@@ -209,14 +211,14 @@ def _as_labels(name: str, evidence: Evidence, rules: Rules) -> Verdict | None:
     marks = {mark for mark in evidence.marks if mark}
     if rules.is_typed and not +evidence.types and (marks or sample.n_rows):
         return Verdict(column)
-    if not rules.config.switches.cleans_labels and not +evidence.types:
+    if ReaderOption.RAW_LABELS in rules.config.reader_options and not +evidence.types:
         is_number = cells.matching(sample.read()[0], r"^[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?$")
         is_boolean = cells.among(sample.read()[0], (*cells.TRUE, *cells.FALSE, "0", "1"))
         return Verdict(column) if marks or not (is_number.all() or is_boolean.all()) else None
     if not sample.n_rows:
         named = marks.intersection(cells.NO_NUMBER).difference(cells.NO_LABEL, rules.config.marks_of_all)
         return Verdict(column) if len(named) > 1 and not +evidence.types else None  # such as "none" and "missing"
-    if rules.is_regression or not rules.config.switches.finds_codes:
+    if rules.is_regression or ReaderOption.NO_CODES in rules.config.reader_options:
         return None
     words = sample.read()[0].to_pylist()
     if not all(re.fullmatch(r"(?!-0$)-?[0-9]+([eE][0-9]{1,3})?", word) for word in words):
@@ -265,7 +267,8 @@ def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Ver
         read = (f"{words[at].as_py()!r} as {np.datetime64(int(days[at] // 1), 'D')}" for at in sorted({first, last}))
         years = np.sort(days[is_date]) / 365.25  # other centuries may put them closer together
         is_far = 1970 + years[-1] > FAR_YEAR and np.ptp(years) > 100 - np.diff(years).max(initial=0)
-        is_refused = bool(is_far or np.ptp(years) > MAX_YEARS) and rules.config.switches.doubts_dates
+        doubts_century = ReaderOption.ANY_CENTURY not in rules.config.reader_options
+        is_refused = bool(is_far or np.ptp(years) > MAX_YEARS) and doubts_century
         doubt = f"has years of two digits, which {'would be' if is_refused else 'are'} read from 1969 to 2068: "
         advice = "Set data.first_year to the first of the hundred years that are meant."
         advice += " For one effect per value, name it in data.categories." * may_be_categories
@@ -280,13 +283,13 @@ def _date_formats(words: Any, rules: Rules) -> list[str]:
     """Return the formats in which the most words are dates, if these are more than half."""
     if not len(words):
         return []
-    given, switches = rules.config.date_format, rules.config.switches
-    with_rare = switches.finds_rare_dates and not rules.is_target
+    given, finds_rare = rules.config.date_format, ReaderOption.USUAL_DATES not in rules.config.reader_options
+    with_rare = finds_rare and not rules.is_target
     are_months = with_rare and cells.matching(words, _LIKE_MONTH).mean() > 0.5 and not _are_seasons(words)
     if given is None and not are_months and cells.matching(words, _LIKE_DATE).mean() <= 0.5:
         return []
     is_iso = np.isfinite(read_dates(words, cells.ISO))
-    if not switches.finds_rare_dates and is_iso.mean() > 0.5:
+    if not finds_rare and is_iso.mean() > 0.5:
         return [cells.ISO]
     if given:
         n_dates = np.isfinite(read_dates(words, given)).sum()

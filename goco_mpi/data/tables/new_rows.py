@@ -6,7 +6,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.config.switches import with_marks_by_value
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.columns import Column, Names, Plan, marks_by_column
 from goco_mpi.data.tables.encoding import Encoding
@@ -34,8 +33,8 @@ def with_keys(plan: Plan, config: DataConfig, names: Names) -> Plan:
         role: changed(one) for role in ("target", "weights", "offset", "exposure") if (one := getattr(plan, role))
     }
     features = tuple(changed(column, of_features) for column in plan.features)
-    rules = with_marks_by_value(plan.table_rules) if config.missing else plan.table_rules
-    return replace(plan, features=features, missing=plan.missing + config.marks_of_all, table_rules=rules, **others)
+    missing, by_value = plan.missing + config.marks_of_all, plan.marks_by_value or bool(config.missing)
+    return replace(plan, features=features, missing=missing, marks_by_value=by_value, **others)
 
 
 def with_decimal(

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.files.listing import DataFile
@@ -49,17 +50,16 @@ class ParquetFiles(TableFiles):
     def __init__(self, config: DataConfig, files: Sequence[DataFile], trained: Encoding | None = None) -> None:
         super().__init__(files)
         self.config, self.notices = config, []
-        self._switches = (trained.plan if trained else config).switches
-        self._unit = "us" if self._switches.reads_microseconds else "ns"
-        # The last bits of the means depend on the blocks. New rows have no means, and are always read in parts.
-        self._divides, self._groups = config.switches.divides_row_groups, RowGroups()
+        options, self._groups = config.reader_options, RowGroups()
+        self._as_printed = trained.as_printed if trained else ReaderOption.STORED_VALUES not in options
+        self._unit = trained.time_unit if trained else "ns" if ReaderOption.NANOSECONDS in options else "us"
         self._footers: dict[int, tuple[Any, Any, list[str], list[_Rows]]] = {}
-        if not config.switches.leaves_out_index:
+        if ReaderOption.INDEX_AS_FEATURE in options:
             return
         with as_input_error(f"{self.subject(0)} is damaged"):
             written = self._footer(0)[1].pandas_metadata or {}
             self.index = [name for name in written.get("index_columns", ()) if isinstance(name, str)]
-            self.declared = self._declared(written.get("columns", ())) if self._switches.reads_as_printed else None
+            self.declared = self._declared(written.get("columns", ())) if self._as_printed else None
         if self.index and not config.columns and not self.index[0].startswith("__"):
             self.notices.append(f"the index {self.index[0]!r} is no feature. To use it, list it in data.columns.")
         self.index += [name for name in self.stored_names(0) if name.startswith("__index_level_")]
@@ -99,15 +99,20 @@ class ParquetFiles(TableFiles):
     def _blocks(self, metadata: Any) -> Iterator[_Rows]:
         for number in range(metadata.num_row_groups):
             group, n_bytes = metadata.row_group(number), 0
-            if group.total_byte_size > MAX_TEXT_BYTES and self._switches.divides_long_text:
+            if group.total_byte_size > MAX_TEXT_BYTES:
                 n_bytes = max(group.column(place).total_uncompressed_size for place in range(group.num_columns))
             n_parts = min(1 + 3 * max(0, n_bytes // MAX_TEXT_BYTES), MAX_TEXT_PARTS)
             by_cells = min(group.num_rows * group.num_columns // PART_CELLS, group.num_rows // MIN_PART_ROWS)
-            if self._divides and (by_size := max(by_cells, group.total_byte_size // PART_BYTES)) > 1:
+            if (by_size := max(by_cells, group.total_byte_size // PART_BYTES)) > 1:
                 n_parts = max(n_parts, by_size)
             size = max(1, -(-group.num_rows // n_parts))
             for part, start in enumerate(range(0, max(1, group.num_rows), size)):
                 yield _Rows(number, part, min(size, group.num_rows - start))
+
+    @property
+    def has_parts(self) -> bool:
+        """See `TableFiles`."""
+        return any(rows.part for *_, blocks in self._footers.values() for rows in blocks)
 
     def runs(self, file: int) -> list[range]:
         """See `BlockFiles`. They are the row groups."""
@@ -184,7 +189,7 @@ class ParquetFiles(TableFiles):
     def _usable(self, values: Any, field: Any, as_numbers: bool = False) -> Any:
         if is_long_text(values):
             return values.cast(pa.large_string())
-        return as_printed(values, field.metadata, as_numbers) if self._switches.reads_as_printed else values
+        return as_printed(values, field.metadata, as_numbers) if self._as_printed else values
 
     def first_rows(self, names: Sequence[str]) -> dict[str, Any]:
         """See `TableFiles`."""

@@ -50,6 +50,11 @@ class TableFiles(BlockFiles):
     may_have_commas = begins_padded = keeps_empty_lines = False
     notices: list[str]
 
+    @property
+    def has_parts(self) -> bool:
+        """Whether a file that this rank has opened has a row group of several blocks."""
+        return False
+
     @abstractmethod
     def stored_names(self, file: int) -> list[str]:
         """Return the names of the columns within a file."""

@@ -13,13 +13,13 @@ from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.store_manifest import MANIFEST
 from goco_mpi.data.load import HeldRows
-from goco_mpi.data.readers.formats import STORE, TABLES, find_files
+from goco_mpi.data.readers.formats import STORE, find_files
 from goco_mpi.data.split import parts_of_test
 from goco_mpi.errors import InputError
 from goco_mpi.linear import checksums
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.objectives.categorical import CategoricalRows
-from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
+from goco_mpi.mpi.run.checkpoint.resume import ResumePoint, notify
 from goco_mpi.record.data_identity import DataIdentity
 
 COARSEST_TIME_S = 2.0
@@ -48,7 +48,6 @@ def stamp_of_files(config: DataConfig) -> str | None:
         return None
     return _digest(
         (
-            *[config.table_rules] * (kind in TABLES),
             config.source,
             config.target,
             paths,
@@ -70,7 +69,9 @@ def checked(point: ResumePoint, layout: Layout, held: HeldRows) -> DataIdentity:
         return before
     expands_tables = before is not None and before.expands_tables
     now = _identity(held, (before and before.n_ranks) or layout.n_workers, point.stamp, expands_tables)
-    if before is not None and before.checksum != now.checksum:
+    if before is None or before.checksum == now.checksum:
+        return now
+    if (before.n_rows, before.n_params) != (now.n_rows, now.n_params) or not _has_other_means(before, held):
         raise held.readers.agreed(
             InputError(
                 f"data.source {source!r} must have the same data as when the run began: {_difference(before, now)}. "
@@ -78,7 +79,18 @@ def checked(point: ResumePoint, layout: Layout, held: HeldRows) -> DataIdentity:
                 "the parameters, or in the same one with --force instead of --resume."
             )
         )
+    if held.readers.root:
+        notify(
+            f"the checksum of {source!r} cannot be repeated, as the goco that began the run rounded the means for gaps "
+            "differently. Only the numbers of rows and parameters were compared"
+        )
     return now
+
+
+def _has_other_means(before: DataIdentity, held: HeldRows) -> bool:
+    """Return whether the gaps of a table had means with other last bits when the run began. Collective."""
+    assert held.source is not None
+    return any(held.readers.gather(held.source.resized_format in before.other_blocks))
 
 
 def _difference(before: DataIdentity, now: DataIdentity) -> str:

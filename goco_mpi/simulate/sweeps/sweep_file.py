@@ -33,6 +33,7 @@ from goco_mpi.config.penalty_search import with_one_fit
 from goco_mpi.config.reading import (
     change_keys,
     flat,
+    notify_of_old_keys,
     options_class,
     parse_config,
     put,
@@ -208,6 +209,7 @@ def _base(base: Any, directory: Path) -> dict[str, Any]:
         tables = base
     else:
         raise InputError(f"base must be the name of an experiment file, or its tables. Got {base!r}.")
+    notify_of_old_keys(tables)
     refuse_unknown_keys(tables, [options_class(tables)])
     return tables
 
@@ -250,6 +252,7 @@ def _check_known(settings: dict[str, Any], where: str, base: dict[str, Any]) -> 
             put(tables, key, value, where)
     named = [str(given.get("method.kind")) for given in (settings, flat(base))]
     outside = filter(is_outside_method, named)
+    notify_of_old_keys(tables)
     refuse_unknown_keys(tables, [method_class(kind).options for kind in (*method_kinds(), *outside)])
 
 
@@ -272,7 +275,7 @@ def _member(
         config = with_one_fit(with_checksum(parse_config(raw)))  # members are compared by their training loss
     except InputError as error:
         return Member(variant, settings, workers, None, str(error), "")
-    identity, *earlier = identities(config, workers, mode)
+    identity, *earlier = identities(config, workers, mode, raw)
     if mode != "mpi":  # a job may resume a run with other rates
         config = with_rates(config, has_time=mode == "time")
     return Member(variant, settings, workers, config, "", identity, tuple(earlier))

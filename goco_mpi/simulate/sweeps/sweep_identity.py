@@ -3,8 +3,10 @@
 Numbers would change with the sweep file, and names hide the base experiment. A checksum changes when the run would.
 """
 
+import copy
 import hashlib
 import json
+from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
@@ -15,13 +17,14 @@ from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.core.methods.allreduce import AllreduceOptions
 from goco_mpi.core.methods.goco import GocoOptions, age_grows
 from goco_mpi.core.methods.options import ScheduleOptions, owner_of, schedule_keys
+from goco_mpi.upgrade.tables import in_checksum
 
 UNSET_SUM_WAIT_S = 3600.0
 """The value in a checksum for a ``stop.sum_wait_s`` that is not set. It must never change, not even with the default:
 sweeps would no longer find their stored runs."""
 ADDED_KEYS = (
     (
-        *("inject.per_copy", "method.momentum", "data.table_rules", "data.groups", "data.time", "data.backslashes"),
+        *("inject.per_copy", "method.momentum", "data.groups", "data.time", "data.backslashes"),
         *("path.rules", "path.weights_are_counts", "stop.sum_wait_s", "edition", "model.search", "inject.freezes"),
         *("record.rank_loss", "model.refit", "model.scaled_penalty", "model.guessed", "model.searched_l2"),
         *(
@@ -43,13 +46,21 @@ ADDED_KEYS = (
 """The keys that 0.2.0, commit 3e35bb6 and 0.1.0 lack, each beside those before. New keys go into the first row."""
 
 
-def identities(config: RunConfig, n_ranks: int, mode: str) -> list[str]:
+def identities(config: RunConfig, n_ranks: int, mode: str, given: Mapping[str, Any] | None = None) -> list[str]:
     """Return the checksum of a member, and those that earlier releases have given it.
 
-    An added key only counts if it is set, so that sweeps find the runs that were stored without it.
+    An added key only counts if it is set, so that sweeps find the runs that were stored without it. ``given`` are the
+    tables of the member as the sweep file has them.
     """
-    tables, defaults, found = to_dict(with_rates(config, has_time=False)), to_dict(RunConfig()), []
-    del tables["check"]
+    tables = to_dict(with_rates(config, has_time=False))
+    del tables["check"], tables["data"]["reader_options"]
+    earlier = in_checksum(copy.deepcopy(tables), given or {})
+    return [name for one in filter(None, (tables, earlier)) for name in _checksums(one, config, n_ranks, mode)]
+
+
+def _checksums(tables: dict[str, Any], config: RunConfig, n_ranks: int, mode: str) -> list[str]:
+    """Return the `identities` of the tables of a member, which are changed."""
+    defaults, found = to_dict(RunConfig()), []
     if config.switches.has_timeout_in_checksum and config.method.kind != "lbfgs":
         tables["stop"]["sum_wait_s"] = config.stop.sum_wait_s or UNSET_SUM_WAIT_S
     defaults["method"] = {"average": False, "tolerance": None, "preconditioned": False}

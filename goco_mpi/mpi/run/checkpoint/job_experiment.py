@@ -7,16 +7,17 @@ from pathlib import Path
 from typing import Any
 
 from goco_mpi.config.compatibility import follows_hosts, with_hosts, with_ranks, with_rates
-from goco_mpi.config.data_keys import recorded_rules
+from goco_mpi.config.data_keys import UNCHECKED, DataConfig
 from goco_mpi.config.default_copies import chooses_copies, default_copies
 from goco_mpi.config.penalty_search import as_recorded
+from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import PathConfig, RunConfig, replace
-from goco_mpi.config.switches import TABLE_RULES
 from goco_mpi.core.methods.goco import age_grows
 from goco_mpi.errors import InputError
 from goco_mpi.mpi.run.loading import copies_in_memory
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.resumable import resumable_checkpoints
+from goco_mpi.upgrade.tables import recorded_experiment
 
 
 def experiment_of_job(
@@ -106,6 +107,15 @@ def with_recorded_rules(config: RunConfig, out: Path) -> RunConfig:
                 config = with_rates(config, has_time=False)  # earlier releases took them from [inject]
         if models := _recorded_tables(out, "model"):
             config = as_recorded(config, models[0].get("search", False))
-        if config.data.table_rules == TABLE_RULES and (recorded := _recorded_tables(out, "data")):
-            return replace(config, data=replace(config.data, table_rules=recorded_rules(recorded[0])))
+        if recorded := _recorded_tables(out, "data"):
+            return replace(config, data=_with_recorded_reading(config.data, recorded[0]))
     return config
+
+
+def _with_recorded_reading(data: DataConfig, recorded: dict[str, Any]) -> DataConfig:
+    """Return ``[data]`` with the options that give the columns of a stored run."""
+    names = recorded_experiment({"data": recorded})["data"].get("reader_options", ())
+    options = tuple(option for option in ReaderOption if option in names)
+    if ReaderOption.UNCHECKED_QUOTES in options and data.quotes == UNCHECKED and recorded.get("quotes", True) is True:
+        data = replace(data, quotes=True)  # the same in other words
+    return replace(data, reader_options=options)

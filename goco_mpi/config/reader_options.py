@@ -1,0 +1,45 @@
+"""Options with which the reader of tables gives an unfinished run or fit the columns that it began with.
+
+Only `goco_mpi.upgrade` sets them, and records store them by name. They are no keys for users, and new runs have none.
+"""
+
+import enum
+
+
+class ReaderOption(enum.StrEnum):
+    """A departure from the usual reading of a table."""
+
+    PLAIN_LAYOUT = enum.auto()
+    """A CSV file has its header in the first line, and commas unless a key names the separator."""
+    INDEX_AS_FEATURE = enum.auto()
+    """The index that pandas has stored in a Parquet file is a feature."""
+    RAW_LABELS = enum.auto()
+    """A label keeps its outer spaces, and is never a mark for a gap."""
+    FIRST_ROWS = enum.auto()
+    """The first rows decide about the kind of a column and the decimal mark."""
+    NO_CODES = enum.auto()
+    """Digits in a CSV file are numbers, even with leading zeros."""
+    USUAL_DATES = enum.auto()
+    """Rare forms of dates are not tried, and a majority of ISO dates decides alone."""
+    ANY_CENTURY = enum.auto()
+    """Years of two digits are accepted even if their century is in doubt."""
+    UNTYPED_TEXT = enum.auto()
+    """Text in a frame may be numbers, and NA in typed text is a gap."""
+    MARKS_ARE_NO_CLASSES = enum.auto()
+    """A mark such as NA in the target of a CSV file is always a gap."""
+    MARKS_AS_WRITTEN = enum.auto()
+    """The opposite of `Encoding.marks_by_value`."""
+    SECOND_HEADER = enum.auto()
+    """As `Encoding.allows_second_header`."""
+    NANOSECONDS = enum.auto()
+    """The `Encoding.time_unit` is ``"ns"``."""
+    NO_AMOUNTS = enum.auto()
+    """Digits that are stored as text are categories, even if they hardly repeat."""
+    NO_BACKSLASHES = enum.auto()
+    """The default of ``data.backslashes`` is false."""
+    STORED_VALUES = enum.auto()
+    """The opposite of `Encoding.as_printed`."""
+    RAW_EDGES = enum.auto()
+    """The edges of bins are not rounded for float32, and their number has no limit."""
+    UNCHECKED_QUOTES = enum.auto()
+    """As ``data.quotes = "unchecked"``, for a source of any format."""
