@@ -42,6 +42,7 @@ def json_schema() -> dict[str, Any]:
     own = {"title": "module:CLASS", "properties": {"kind": {"pattern": ".:."}}, "required": ["kind"]}
     definitions[MethodOptions.__name__] = {"anyOf": [*variants, own]}
     root = definitions.pop(whole["$ref"].rpartition("/")[2])
+    del root["properties"]["data"]["default"]["reader_options"]
     root["properties"]["method"] = {"$ref": f"#/$defs/{MethodOptions.__name__}"}
     return {"$schema": "https://json-schema.org/draft/2020-12/schema", **root, "$defs": definitions}
 

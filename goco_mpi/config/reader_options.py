@@ -40,6 +40,6 @@ class ReaderOption(enum.StrEnum):
     STORED_VALUES = enum.auto()
     """The opposite of `Encoding.as_printed`."""
     RAW_EDGES = enum.auto()
-    """The edges of bins are not rounded for float32, and their number has no limit."""
+    """The edges of bins are not rounded for float32, their number has no limit, and an empty bin has no stand-in."""
     UNCHECKED_QUOTES = enum.auto()
     """As ``data.quotes = "unchecked"``, for a source of any format."""

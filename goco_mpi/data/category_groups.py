@@ -70,7 +70,7 @@ def with_groups(
     links = [] if is_positive else list(_of_pairs(encoding))
     if prepared.category_counts is not None and not chooses_penalty:
         links += over_parts(nested)
-    fills_bins = bool(encoding.bins)
+    fills_bins = any(bins.rounding != "never" for bins in encoding.bins)  # see `ReaderOption.RAW_EDGES`
     if not (links or fills_bins or has_errors):
         return prepared
 

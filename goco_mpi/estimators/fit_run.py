@@ -19,6 +19,7 @@ from typing import Any
 
 from goco_mpi.compute import threads
 from goco_mpi.compute.vectors import Array
+from goco_mpi.data.tasks import notify
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.fit_input import FitInput, settings_of
 from goco_mpi.estimators.fit_progress import FitProgress, FitState
@@ -105,10 +106,27 @@ class FitRun(FitProgress):
         self._failures: set[str] = set()
         self._directory.status.start(**self._numbers())
 
+    def _accepts_other_means(self) -> bool:
+        """Return whether other blocks may have changed the last bits of the means for gaps, and say so. Collective."""
+
+        def on_root() -> bool:
+            source = None if self._data.loaded is None else self._data.loaded.source
+            if source is None or source.resized_format is None:
+                return False
+            notify(
+                f"the checksum of {source.name!r} cannot be repeated, as the goco that began the fit rounded the means "
+                "for gaps differently. Only the numbers of rows and features were compared."
+            )
+            return True
+
+        return self._data.with_first_rank.from_root(on_root)
+
     def _begin(self, rows: RowsOfFit, describe_job: Callable[..., None]) -> None:
         """Take over the state in the directory, if it has one for these rows. Collective."""
         earlier, now, claim = self._earlier, self._record, self._directory.claim
         change = Change.NONE if earlier is None else rows.change_since(earlier)
+        if earlier is not None and change == Change.ROWS and not earlier.sketch and self._accepts_other_means():
+            change = Change.ROUNDING
         if earlier is not None and change == Change.ROWS:
             names_ranks = earlier.n_ranks != now.n_ranks
             texts = (

@@ -69,9 +69,9 @@ def test_a_killed_run_and_a_fit_keep_their_columns(rules, name, tmp_path):
             result = train(f"{name}.toml", overrides=[f"rounds={rounds}", "checkpoint.every=1"], out=out, resume=True)
         assert result.success
         model = load_model(out)
-        assert model.encoding_.feature_names() == load_model(f"{name}.gossip").encoding_.feature_names()
-        used = model.encoding_.stand_ins()  # a bin without rows has the coefficient of its neighbour
-        np.testing.assert_allclose(model.coef_, np.array(expected["coef"])[..., used], rtol=1e-4, atol=1e-5)
+        if rules != "0":  # which had only numbers, and no encoding
+            assert model.encoding_.feature_names() == load_model(f"{name}.gossip").encoding_.feature_names()
+        np.testing.assert_allclose(model.coef_, expected["coef"], rtol=1e-4, atol=1e-5)
         for directory in filter(release.has, [f"{name}.fit", f"{name}.stopped"] * 2 if "fit" in expected else []):
             np.testing.assert_allclose(fit(name, directory).coef_, expected["fit"], rtol=1e-4, atol=1e-5)
         assert "table_rules" not in Path(out, "run.json").read_text()

@@ -6,7 +6,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from goco_mpi import InputError, train
+from goco_mpi import InputError, LogisticRegression, train
 from goco_mpi.data.files import text_files
 from goco_mpi.data.tables import csv_files, parquet_files
 from goco_mpi.linear import checksums
@@ -44,12 +44,15 @@ def write(table, path):
     table.to_csv(path, index=False) if path.suffix == ".csv" else table.to_parquet(path)
 
 
+def random_table(has_gaps):
+    rng = np.random.default_rng(0)
+    table = pd.DataFrame(rng.normal(size=(700, 13))).add_prefix("c")
+    return table.mask(rng.random(table.shape) < (0.1 if has_gaps else 0.0)).assign(target=rng.integers(2, size=700))
+
+
 def stopped_run(tmp_path, monkeypatch, kind, rules, has_gaps=True, is_large=True):
     """Return the experiment and the table of a run with the blocks and the record of a release with these rules."""
-    rng, path = np.random.default_rng(0), tmp_path / f"t.{kind}"
-    table = pd.DataFrame(rng.normal(size=(700, 13))).add_prefix("c")
-    table = table.mask(rng.random(table.shape) < (0.1 if has_gaps else 0.0)).assign(target=rng.integers(2, size=700))
-    write(table, path)
+    write(table := random_table(has_gaps), path := tmp_path / f"t.{kind}")
     keys = {"data": {"source": str(path)}, "model": {"kind": "logistic"}, "checkpoint": {"every": 1}}
     if is_large:
         monkeypatch.setattr(text_files, "BLOCK_BYTES", 1000)
@@ -101,3 +104,24 @@ def test_a_checksum_that_can_be_repeated_is_compared(tmp_path, monkeypatch, caps
     write(table, tmp_path / f"t.{kind}")
     assert train(keys, out=tmp_path / "run", resume=True).success
     assert "checksum" not in capsys.readouterr().err
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("has_gaps", [True, False])
+def test_a_fit_without_sums_accepts_only_means_of_other_blocks(tmp_path, monkeypatch, capsys, has_gaps):
+    write(table := random_table(has_gaps), path := tmp_path / "t.csv")
+    monkeypatch.setattr(text_files, "BLOCK_BYTES", 1000)
+    with monkeypatch.context() as patch:
+        patch.setattr(csv_files.CsvFiles, "large_block_bytes", property(lambda files: files.block_bytes))
+        first = LogisticRegression(out=tmp_path / "fit").fit(path, "target")
+    record = json.loads((tmp_path / "fit/fit.json").read_text())
+    del record["reader_options"], record["sketch"], record["pattern"]
+    (tmp_path / "fit/fit.json").write_text(json.dumps(record))
+    if not has_gaps:
+        write(table[::-1], path)
+        with pytest.raises(ValueError, match="has another fit"):
+            LogisticRegression(out=tmp_path / "fit").fit(path, "target")
+        write(table, path)
+    again = LogisticRegression(out=tmp_path / "fit").fit(path, "target")
+    np.testing.assert_allclose(again.coef_, first.coef_, rtol=1e-4, atol=1e-6)
+    assert ("Only the numbers of rows and features" in capsys.readouterr().err) == has_gaps

@@ -4,7 +4,7 @@ Each takes one more pass over the parsed blocks. The edges of the bins come firs
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Literal, NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
@@ -68,8 +68,9 @@ def derived_of(config: DataConfig, names: Names, features: Sequence[str], target
                 f"data.bins must have at most {AUTO_CATEGORIES} edges per column. Got {len(edges)} for {name!r}. Give "
                 "fewer edges, or the number of bins."
             )
-    rounding: Literal["never", "float32"] = "never" if are_raw else "float32"
-    bins = {name: one if isinstance(one, int) else Bins(name, one, True, True, rounding) for name, one in given.items()}
+    bins = {
+        name: one if isinstance(one, int) else Bins(name, one, True, True, "float32") for name, one in given.items()
+    }
     found = Derived(bins, [(names.of_key("pairs", a), names.of_key("pairs", b)) for a, b in config.pairs])
     for name, key in found.columns.items():
         if name == target:
@@ -97,13 +98,15 @@ def with_derived(
     sizes = {name: wanted.bins.get(name, BINS_OF_PAIR) for name in wanted.columns if columns[name].kind != "category"}
     counts = _value_counts([name for name, size in sizes.items() if isinstance(size, int)], each_block, group)
 
+    are_raw = ReaderOption.RAW_EDGES in config.reader_options
+
     def bins_of(name: str, size: int | Bins) -> Bins:
         bins = Bins(name, (), columns[name].has_gaps, name in wanted.bins)
-        if ReaderOption.RAW_EDGES not in config.reader_options:
+        if not are_raw:
             bins = replace(bins, rounding="always" if name in found.singles else "float32")
         if isinstance(size, Bins):
             empty = (place for place in range(len(size.edges) + 1) if (name, place) not in found.filled)
-            return replace(bins, edges=size.edges, empty=tuple(empty))
+            return replace(bins, edges=size.edges, empty=() if are_raw else tuple(empty))
         own = counts[name].as_decimals() if bins.rounding == "always" else counts[name]
         if not bins.is_feature and len(own.values) <= BINS_OF_PAIR:
             bins = replace(bins, is_feature=True, values=tuple(own.values.tolist()))
