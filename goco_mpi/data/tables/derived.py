@@ -10,7 +10,8 @@ import numpy as np
 from msgspec.structs import replace
 
 from goco_mpi.compute import threads
-from goco_mpi.config.data_keys import BINS_OF_PAIR, DEFAULT_BINS, DataConfig
+from goco_mpi.config.data_keys import AUTO_CATEGORIES, BINS_OF_PAIR, DEFAULT_BINS, DataConfig
+from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.data.tables.bins import Bins, ValueCounts
 from goco_mpi.data.tables.columns import Names, listed
 from goco_mpi.data.tables.encoding import Encoding
@@ -60,6 +61,13 @@ def derived_of(config: DataConfig, names: Names, features: Sequence[str], target
     """Return the bins and the pairs that the keys ask for, or raise an `InputError` before any rows are read."""
     given = config.bins if isinstance(config.bins, dict) else dict.fromkeys(config.bins, DEFAULT_BINS)
     given = {names.of_key("bins", name): value for name, value in given.items()}
+    are_raw = ReaderOption.RAW_EDGES in config.reader_options
+    for name, edges in given.items():
+        if not isinstance(edges, int) and len(edges) > AUTO_CATEGORIES and not are_raw:
+            raise InputError(
+                f"data.bins must have at most {AUTO_CATEGORIES} edges per column. Got {len(edges)} for {name!r}. Give "
+                "fewer edges, or the number of bins."
+            )
     bins = {
         name: one if isinstance(one, int) else Bins(name, one, True, True, "float32") for name, one in given.items()
     }
@@ -90,13 +98,15 @@ def with_derived(
     sizes = {name: wanted.bins.get(name, BINS_OF_PAIR) for name in wanted.columns if columns[name].kind != "category"}
     counts = _value_counts([name for name, size in sizes.items() if isinstance(size, int)], each_block, group)
 
+    are_raw = ReaderOption.RAW_EDGES in config.reader_options
+
     def bins_of(name: str, size: int | Bins) -> Bins:
         bins = Bins(name, (), columns[name].has_gaps, name in wanted.bins)
-        if config.switches.rounds_edges:
+        if not are_raw:
             bins = replace(bins, rounding="always" if name in found.singles else "float32")
         if isinstance(size, Bins):
             empty = (place for place in range(len(size.edges) + 1) if (name, place) not in found.filled)
-            return replace(bins, edges=size.edges, empty=tuple(empty) if config.switches.avoids_empty_bins else ())
+            return replace(bins, edges=size.edges, empty=() if are_raw else tuple(empty))
         own = counts[name].as_decimals() if bins.rounding == "always" else counts[name]
         if not bins.is_feature and len(own.values) <= BINS_OF_PAIR:
             bins = replace(bins, is_feature=True, values=tuple(own.values.tolist()))
