@@ -33,10 +33,7 @@ from goco_mpi.errors import InputError
 
 @dataclass
 class AdaptiveWeightsState(State):
-    """The state of the inner method, the known completion rates, and the current weights.
-
-    The checkpoints of earlier releases have no ``limit``. Their runs continue without one.
-    """
+    """The state of the inner method, the known completion rates, and the current weights."""
 
     inner: State
     context: WorkerContext

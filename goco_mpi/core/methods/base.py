@@ -304,7 +304,7 @@ class Method[S: State](ABC):
         return None
 
     def resumed(self, state: S, context: WorkerContext) -> S:
-        """Return the state with which a checkpoint's state continues. An older version may have written it."""
+        """Return the state with which a checkpoint's state continues."""
         return state
 
     def repeated_rounds(self, state: S) -> int:

@@ -158,12 +158,7 @@ class TakeOver(PushPull):
 
     def start(self, params: Array, context: WorkerContext) -> PushPullState:
         """Return a state in which no worker is silent."""
-        return self.resumed(super().start(params, context), context)
-
-    def resumed(self, state: PushPullState, context: WorkerContext) -> PushPullState:
-        """Add h to the state of an earlier release."""
-        if isinstance(state, TakeOverState):
-            return state
+        state = super().start(params, context)
         alive, linked = np.ones(context.n_workers, np.bool_), np.ones(state.degree, np.bool_)
         return TakeOverState(
             **vars(state), context=context, heard=np.zeros(len(alive)), alive=alive, working=alive, linked=linked

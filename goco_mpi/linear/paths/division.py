@@ -39,8 +39,6 @@ class Division:
     traces : ndarray of shape (n_folds, n_classes) or None
         Above 0 for a class that a fold lacks: the part of each row that is trained on. These rows are not scored.
     notices : tuple of str
-    scores_models : bool
-        Whether the folds score `goco_mpi.linear.scored_model`. A search of 0.5.0 or earlier goes on without that.
     """
 
     ends: tuple[int, ...]
@@ -49,7 +47,6 @@ class Division:
     class_ends: NDArray[np.int64] | None = None
     traces: Array | None = None
     notices: tuple[str, ...] = ()
-    scores_models: bool = False
 
     def parts(self, problem: Problem, plan: PathPlan, fold: int, piece: int) -> Parts:
         """Return the factors on the weights with which a fold trains on the rows of a piece, and scores them."""
@@ -114,7 +111,7 @@ def divide(problem: Problem, plan: PathPlan) -> Sums[tuple[Division, Array]]:
         )
     is_unseen = (trained == 0.0) & ((whole > 0.0) | (class_ends[-1] == 0))  # test rows may have all of a class
     shares = yield from agreed(trained.sum(axis=1) / whole.sum())
-    return _without_unseen(replace(division, scores_models=True), is_unseen, scored, class_ends[-1]), shares
+    return _without_unseen(division, is_unseen, scored, class_ends[-1]), shares
 
 
 def class_sizes(rows: WeightedRows, piece: int, n_pieces: int, n_classes: int) -> Array:

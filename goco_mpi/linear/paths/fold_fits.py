@@ -54,9 +54,7 @@ def fold_of(
         objective: Objective, solution: Solution, nested: Groups | None = None
     ) -> Sums[tuple[ScoredFit, Groups | None]]:
         params = yield from agreed(solution.params)
-        model = params
-        if division.scores_models:
-            model, nested = yield from scored_params(training.with_objective(objective), params, nested)
+        model, nested = yield from scored_params(training.with_objective(objective), params, nested)
         fit = yield from _scored(scored_rows, of_all, plan, solution, model)
         return replace(fit, params=params) if plan.keeps_params else fit, nested
 

@@ -5,8 +5,6 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-import numpy as np
-
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.attendance import MIN_GAP
 from goco_mpi.core.latest_values import LatestValues
@@ -465,8 +463,7 @@ class GossipExchange(VectorExchange):
         self._unsent_round = state.get("oldest_round", 0)
         for neighbor, channel, detector in zip(self.neighbors, state["channels"], state["detectors"], strict=True):
             vars(neighbor.detector).update(vars(detector))
-            # The messages of push_pull were shorter in earlier releases. It does not need the last one.
-            if channel is not None and np.shape(channel["vector"]) in ((), self._message.params.shape):
+            if channel is not None:
                 neighbor.receive.load_state_dict(channel)
                 self.newest_round = max(self.newest_round, neighbor.receive.newest_round)
         self._options.deadline.restore(state["deadline"])
