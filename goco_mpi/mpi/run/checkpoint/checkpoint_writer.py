@@ -18,19 +18,14 @@ from goco_mpi.errors import InputError
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.checkpoint_files import CheckpointFiles
+from goco_mpi.record.checkpoint_periods import periods_of
 
-DEFAULT_PERIOD_S = 300.0
 REST = 8.0
 """A rank skips fewer checkpoints when its last one began so many times longer ago than writing it took."""
 FREE_SPACE = "Free some space there, or choose another --out next time"
 CHECK_MOUNT = "Check that directory and its mount on this node"
 
 Part = tuple[str, dict[str, NDArray[Any]]]
-
-
-def periods_of(config: RunConfig) -> CheckpointConfig:
-    """Return when a run with a directory writes its checkpoints."""
-    return CheckpointConfig(every_s=DEFAULT_PERIOD_S) if config.checkpoint == CheckpointConfig() else config.checkpoint
 
 
 def check_checkpoints(config: RunConfig, files: CheckpointFiles, state: State | None) -> None:

@@ -14,7 +14,6 @@ from goco_mpi.linear.covariance import Covariance
 from goco_mpi.linear.objectives.features import nbytes
 from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.mpi.large_messages import broadcast
-from goco_mpi.mpi.run.checkpoint.checkpoint_writer import periods_of
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.engine import Engine, Save
 from goco_mpi.mpi.run.evaluate import summed
@@ -29,6 +28,7 @@ from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.checkpoint_files import CompleteCheckpoint
+from goco_mpi.record.checkpoint_periods import periods_of
 from goco_mpi.record.outcome import Outcome, strength_of
 from goco_mpi.record.recorders import EventRecorder, Snapshots
 from goco_mpi.record.slow_ranks import Pace
