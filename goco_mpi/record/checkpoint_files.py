@@ -52,6 +52,8 @@ IS_RECORDED = "is_recorded"
 """A key of ``complete.json`` in the newest checkpoint of a finished run, whose result has been recorded."""
 LOOSE = "is_loose"
 """A key in the state of a rank that may not fit those of the others. A resumed run then starts at their mean."""
+SIMULATION = "simulation"
+"""A key of ``metadata`` in the checkpoints of a simulation, with its number of ranks and whether it has time."""
 MAY_CHANGE = ("rounds", "stop", "checkpoint", "record")
 """Keys and tables of the experiment file that may change when a run is resumed."""
 OWN_FILES = r"complete\.json|rank[0-9]{5,}\.npz"
@@ -436,9 +438,14 @@ def check_same_run(found: CompleteCheckpoint, config: RunConfig, n_ranks: int) -
     Raises
     ------
     InputError
-        As `check_same_experiment`.
+        If it is of a simulation, and as `check_same_experiment`.
     """
     name = f"The checkpoint {str(found.path)!r}"
+    if SIMULATION in found.document["metadata"]:
+        raise InputError(
+            f"{name} is of a simulation, which only goco simulate resumes. Choose another --out, or replace it with "
+            "--force instead of --resume."
+        )
     check_same_experiment(name, found.document, found.document["n_ranks"], config, n_ranks)
 
 

@@ -439,7 +439,7 @@ def test_resume_refuses_a_simulation(experiment: Path, capsys: pytest.CaptureFix
     assert main(["simulate", *settings, "--ranks", "1"]) == 0
     earlier = content(out)
     assert main(["run", *settings, "--resume"]) == 2
-    assert "is of a simulation, which cannot be resumed" in capsys.readouterr().err
+    assert "is of a simulation, which only goco simulate resumes" in capsys.readouterr().err
     assert content(out) == earlier
 
 

@@ -161,8 +161,8 @@ def _check_recorded_run(out: Path, run: dict[str, Any], config: RunConfig, n_ran
     """Check that the run of a directory (``run.json``) was no simulation, and is of this experiment."""
     if run["environment"].get("simulated"):
         raise InputError(
-            f"The run directory {str(out)!r} is of a simulation, which cannot be resumed. Choose another --out, or "
-            "replace it with --force instead of --resume."
+            f"The run directory {str(out)!r} is of a simulation, which only goco simulate resumes. Choose another "
+            "--out, or replace it with --force instead of --resume."
         )
     checkpoint_files.check_same_experiment(
         f"The run directory {str(out)!r}", run, run["environment"]["n_ranks"], config, n_ranks
