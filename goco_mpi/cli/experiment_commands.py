@@ -97,7 +97,9 @@ def print_result(out: Path) -> None:
         print(_sites_text(result["sites"], result["holders"]))
     print(f"record in {out}")
     more = needs_more_rounds(result["stopped_by"], config) and newest_number(directory_of(out)) > 0
-    if more or result["stopped_by"] in STOPPED_EARLY:
+    if run.run["environment"].get("simulated") and result["stopped_by"] == "time_limit_s":
+        print("to continue the run, repeat the command with --resume and a higher stop.time_limit_s")
+    elif more or result["stopped_by"] in STOPPED_EARLY:
         rounds = f" --set rounds={10 * config['rounds']}" if more else ""
         print(f"to continue the run, repeat the command with --resume{rounds}")
 

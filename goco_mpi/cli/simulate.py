@@ -1,18 +1,20 @@
 """``goco simulate``: the same experiment in one process."""
 
 import argparse
+import sys
 from typing import TYPE_CHECKING, Any
 
 from goco_mpi.cli import experiment_commands
 from goco_mpi.data.tasks import notify
-from goco_mpi.errors import InputError, RunError, advice_for, check_range
+from goco_mpi.errors import RunError, advice_for, check_range
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
+    from collections.abc import Callable, Sequence
 
-    from goco_mpi.config.schema import RunConfig
+    from goco_mpi.record.checkpoint_files import CompleteCheckpoint
     from goco_mpi.record.outcome import Outcome
+    from goco_mpi.simulate.checkpoint.resume import SimulationJob
+    from goco_mpi.simulate.checkpoint.simulation_checkpoints import Checkpoints
 
 
 def run(options: argparse.Namespace) -> int:
@@ -21,9 +23,11 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.config.compatibility import with_rates
     from goco_mpi.config.penalty_search import with_one_fit
     from goco_mpi.config.reading import read_config
-    from goco_mpi.record import checkpoint_files, run_directory
+    from goco_mpi.record import run_directory
     from goco_mpi.record.claim import Claim
     from goco_mpi.record.problems import find_problem
+    from goco_mpi.simulate.checkpoint import resume
+    from goco_mpi.simulate.checkpoint.simulation_checkpoints import DirectoryCheckpoints
     from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
     check_range("--ranks", options.ranks, 1, 2**31)
@@ -33,46 +37,53 @@ def run(options: argparse.Namespace) -> int:
         notify("a simulation computes no standard errors. For these, use goco run.")
     out = experiment_commands.run_directory_of(options)
     environment: dict[str, Any] = {"simulated": True, "n_ranks": options.ranks}
+    job = resume.SimulationJob(config, options.ranks, options.time)
     with Claim(out, "--out") as claim:
         claim.take()
-        run_directory.check_output(out, options.force)
-        _check_checkpoints(out)
-        with Progress(options.quiet, lambda n_ranks: experiment_commands.first_lines(options, n_ranks)) as progress:
-            progress.begin(config.rounds, options.ranks)
-            with advice_for(config):
-                if options.time:
-                    outcome, environment["simulator"] = _simulate_in_time(config, options.ranks, progress.show)
-                else:
-                    outcome = simulate_experiment(config, options.ranks, progress.show)
-        result = run_directory.write_run(out, config, environment, outcome, options.force, claim.check)
-        checkpoint_files.remove_all(checkpoint_files.directory_of(out))  # --resume would continue the replaced run
+        earlier = resume.checkpoints_to_resume(out, job) if options.resume else []
+        if options.resume and resume.is_finished(out, job, earlier):
+            _check_data(job, earlier)
+            print(f"goco: {str(out)!r} is finished, and is not run again.", file=sys.stderr, flush=True)
+            result = run_directory.read_run(out).run["result"]
+        else:
+            run_directory.check_output(out, options.force or options.resume)
+            if not earlier:
+                resume.check_replaceable(out, options.force, options.resume)
+            checkpoints = DirectoryCheckpoints(out, job, earlier, claim, say=notify)
+            checkpoints.check_writable()
+            if options.resume and not earlier:
+                notify(f"{str(out)!r} has no checkpoint: the run starts from the beginning.")
+            with Progress(options.quiet, lambda n_ranks: experiment_commands.first_lines(options, n_ranks)) as progress:
+                progress.begin(config.rounds, options.ranks, earlier[0].newest_round if earlier else 0)
+                with advice_for(config):
+                    if options.time:
+                        outcome, environment["simulator"] = _simulate_in_time(job, progress.show, checkpoints)
+                    else:
+                        outcome = simulate_experiment(config, options.ranks, progress.show, checkpoints)
+            replaces = options.force or options.resume
+            result = run_directory.write_run(out, config, environment, outcome, replaces, claim.check)
+            checkpoints.note_record(outcome.stopped_by)
     if not options.quiet:
         experiment_commands.print_result(out)
     if (problem := find_problem(config, result, out)) is not None:
         raise RunError(problem)
-    if options.time and not options.quiet:
-        speed = environment["simulator"]
+    if (speed := environment.get("simulator")) and not options.quiet:
         print(f"simulated {speed['rounds']} rounds in {speed['seconds']:.1f} s: {speed['rate']:.0f} per second")
     return 0
 
 
-def _check_checkpoints(out: Path) -> None:
-    """Raise an InputError if the checkpoints beside a run directory have training that no result has recorded."""
-    from goco_mpi.record import checkpoint_files, resumable
-    from goco_mpi.record.earlier_jobs import is_in_record
+def _check_data(job: SimulationJob, checkpoints: Sequence[CompleteCheckpoint]) -> None:
+    """Raise an InputError if a finished simulation was made with other data."""
+    from goco_mpi.record.data_identity import identity_in
+    from goco_mpi.simulate.checkpoint.same_data import check_same_data, identity_of
+    from goco_mpi.simulate.simulated_rounds import Simulation
 
-    directory = checkpoint_files.directory_of(out)
-    if not checkpoint_files.has_files(directory) or resumable.is_recorded(directory):
-        return
-    if (last := resumable.last_checkpoint(directory)) is None or not is_in_record(out, last):
-        raise InputError(
-            f"{str(directory)!r} has checkpoints of an earlier run, which a simulation does not replace, even with "
-            "--force. Choose another --out, or delete them yourself."
-        )
+    if checkpoints and (before := identity_in(checkpoints[0].document)) is not None:
+        check_same_data(job.config, before, identity_of(job.config, Simulation(job.config, job.n_ranks).problem))
 
 
 def _simulate_in_time(
-    config: RunConfig, n_workers: int, progress: Callable[[int], None]
+    job: SimulationJob, progress: Callable[[int], None], checkpoints: Checkpoints
 ) -> tuple[Outcome, dict[str, Any]]:
     """Return the outcome in simulated seconds, and how quickly it was simulated."""
     import time
@@ -80,9 +91,9 @@ def _simulate_in_time(
     from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
     start = time.perf_counter()
-    found = simulate_in_time(config, n_workers, progress)
+    found = simulate_in_time(job.config, job.n_ranks, progress, checkpoints=checkpoints)
     seconds = time.perf_counter() - start
-    n_rounds = int(sum(row["rounds"] for row in found.outcome.ranks))
+    n_rounds = int(sum(row["rounds"] for row in found.outcome.ranks)) - found.n_earlier_rounds
     return found.outcome, {
         "rounds": n_rounds,
         "events": found.n_events,

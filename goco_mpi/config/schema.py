@@ -242,7 +242,7 @@ class RecordConfig(Table, frozen=True):
 
 
 class CheckpointConfig(Table, frozen=True):
-    """When each rank saves its state, so that ``goco run --resume`` can continue. The newest two are kept."""
+    """When each rank saves its state, so that ``--resume`` can continue. The newest two are kept."""
 
     every: Annotated[Rounds, COUNT] | None = None
     """Rounds between two checkpoints."""

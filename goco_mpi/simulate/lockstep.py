@@ -14,13 +14,17 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods import Gradient, Method, State, WorkerContext
+from goco_mpi.core.methods.goco_exact import ExactState
 from goco_mpi.core.methods.master import MASTER, write_message
 from goco_mpi.core.minibatches import Batch
 from goco_mpi.core.mixing import Mixing, Received
+from goco_mpi.core.simulator_state import SimulatorState
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.errors import divergence
 from goco_mpi.protocol.gradient_work import GradientWork
 from goco_mpi.protocol.observed_rounds import has_diverged
+from goco_mpi.record.flatten import flatten
+from goco_mpi.simulate.checkpoint.continuation import Continuation
 from goco_mpi.simulate.matrix_rounds import Count, Observe
 
 Deliver = Callable[[Sequence[Array], int], Iterable[list[Received]]]
@@ -41,6 +45,7 @@ def run_in_lockstep(
     observe: Observe = lambda round_, stacked_params: True,
     count: Count = lambda n_shard_gradients: None,
     ended: Callable[[str | None, str | None], object] = lambda reason, warning: None,
+    continuation: Continuation | None = None,
 ) -> Array:
     """Run ``n_rounds`` rounds of a method and return all workers' parameters.
 
@@ -55,10 +60,10 @@ def run_in_lockstep(
     n_rounds : int
     start : ndarray of shape (n_params,)
         First parameters of every worker.
-    late, batch, observe, count
+    late, batch, observe, count, continuation
         As in `goco_mpi.simulate.matrix_rounds.simulate`.
     ended : callable (reason, warning)
-        Called at the end. The reason is None unless the method has ended the rounds itself.
+        Called before the last ``observe``. The reason is None unless the method has ended the rounds itself.
 
     Returns
     -------
@@ -69,14 +74,29 @@ def run_in_lockstep(
     RunError
         If the parameters grow without bound.
     """
+    continuation = continuation or Continuation()
+    start = continuation.start(start)
     states = [method.start(start, context) for context in contexts]
     works = [GradientWork(context.worker, context.local, stragglers, late, batch) for context in contexts]
-    *relayed, deliver = _deliveries(method, states, contexts, mixings, stragglers)
     counted = [[0] * len(context.neighbors) for context in contexts]
     message_size = method.message_size_in(contexts[0])
     stacked_params = np.tile(start, (len(states), 1))
-    n_counted, best = 0, states[0]
-    for t in range(n_rounds):
+    first_round, best = continuation.round, states[0]
+    for i, stored in enumerate(continuation.rank_states(states)):
+        states[i], counted[i] = stored["state"], stored["counted"]
+        works[i].load_state_dict(stored["gradients"])
+        for _ in () if stored["shares"] is None else states[i].shares.load_state_dict(stored["shares"]):
+            pass
+    edges = _edges_of_hops(method, contexts, mixings, stragglers)
+    if continuation.stored is not None:
+        for of_hop, newest in zip(edges, continuation.stored.common["messages"], strict=True):
+            of_hop.newest = newest
+        best, stacked_params = _results(method, states, np.stack([method.result(state) for state in states]))
+        n_rounds = n_rounds if method.end_reason(best) is None else first_round
+    continuation.present = partial(_present, states, works, counted, edges)
+    *relayed, deliver = _deliveries(method, states, edges)
+    n_counted = sum(work.counts.shard_gradients for work in works)
+    for t in range(first_round, n_rounds):
         if not observe(t, stacked_params):
             return stacked_params
         eta = step_size(t)
@@ -96,15 +116,35 @@ def run_in_lockstep(
         stacked_params = np.stack([method.result(state) for state in states])
         if has_diverged(stacked_params):
             raise divergence(t, eta if method.steps else None)
-        best = max(states, key=method.merit)
-        if method.has_standby_holders:
-            stacked_params = np.tile(best.params, (len(states), 1))
+        best, stacked_params = _results(method, states, stacked_params)
         if method.end_reason(best) is not None:
             n_rounds = t + 1
             break
-    observe(n_rounds, stacked_params)
     ended(method.end_reason(best), method.warning(best))
+    observe(max(n_rounds, first_round), stacked_params)
     return stacked_params
+
+
+def _results(method: Method[Any], states: Sequence[State], own_results: Array) -> tuple[State, Array]:
+    """Return the best state, and the parameters that the workers would end with."""
+    best = max(states, key=method.merit)
+    return best, np.tile(best.params, (len(states), 1)) if method.has_standby_holders else own_results
+
+
+def _present(
+    states: Sequence[State], works: Sequence[GradientWork], counted: Sequence[list[int]], edges: Sequence[_Edges]
+) -> SimulatorState:
+    """Return the state between two rounds."""
+    ranks = [
+        flatten({"state": state, "shares": _of_shares(state), "gradients": work.state_dict(), "counted": of_rank})
+        for state, work, of_rank in zip(states, works, counted, strict=True)
+    ]
+    return SimulatorState({"messages": [of_hop.newest for of_hop in edges]}, ranks)
+
+
+def _of_shares(state: State) -> dict[str, Any] | None:
+    """Return the part of the state of exact GOCO that `flatten` leaves out."""
+    return state.shares.state_dict() if isinstance(state, ExactState) else None
 
 
 def _gradient(method: Method[Any], state: State, work: GradientWork, t: int) -> Gradient | None:
@@ -119,20 +159,23 @@ def _gradient(method: Method[Any], state: State, work: GradientWork, t: int) -> 
     return None if found is None else found.gradient
 
 
-def _deliveries(
-    method: Method[Any],
-    states: Sequence[State],
-    contexts: Sequence[WorkerContext],
-    mixings: Sequence[Mixing],
-    stragglers: StragglerModel,
-) -> list[Deliver]:
+def _edges_of_hops(
+    method: Method[Any], contexts: Sequence[WorkerContext], mixings: Sequence[Mixing], stragglers: StragglerModel
+) -> list[_Edges]:
+    """Return the edges of each hop of a round; none unless the method gossips."""
+    if method.exchange != "gossip":
+        return []
+    hops = zip(*(method.hops(context) for context in contexts), strict=True)
+    return [_Edges(contexts, places, mixings, stragglers) for places in hops]
+
+
+def _deliveries(method: Method[Any], states: Sequence[State], edges: Sequence[_Edges]) -> list[Deliver]:
     """Return a function for each hop of a round that delivers its messages in the way that the method needs."""
     if method.exchange == "allreduce":
         return [_average]
     if method.exchange == "central":
         return [partial(_through_master, states[MASTER])]
-    hops = zip(*(method.hops(context) for context in contexts), strict=True)
-    return [_Edges(contexts, places, mixings, stragglers).deliver for places in hops]
+    return [of_hop.deliver for of_hop in edges]
 
 
 def _average(messages: Sequence[Array], t: int) -> Iterator[list[Received]]:
@@ -166,14 +209,14 @@ class _Edges:
         self._stragglers = stragglers
         weights = [mixing.timetable.weights for mixing in mixings if mixing.timetable is not None]
         self._is_link = np.hstack(weights) != 0.0 if weights else np.ones((1, len(edges)), dtype=bool)
-        self._newest: list[tuple[int, Array | None]] = [(-1, None)] * len(edges)
+        self.newest: list[tuple[int, Array | None]] = [(-1, None)] * len(edges)
 
     def deliver(self, messages: Sequence[Array], t: int) -> list[list[Received]]:
         """Deliver to every worker the newest message of each neighbour, except those of round ``t`` that are lost."""
         is_sent = self._is_link[t % len(self._is_link)]
         for edge in np.flatnonzero(is_sent & self._stragglers.arriving(self._source, self._dest, t)):
-            self._newest[edge] = t, messages[int(self._source[edge])]
+            self.newest[edge] = t, messages[int(self._source[edge])]
         inboxes: list[list[Received]] = [[] for _ in messages]
-        for dest, (sent_in, message) in zip(self._dest, self._newest, strict=True):
+        for dest, (sent_in, message) in zip(self._dest, self.newest, strict=True):
             inboxes[dest].append(Received(message, t - sent_in))
         return inboxes

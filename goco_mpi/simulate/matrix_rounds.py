@@ -11,8 +11,10 @@ import numpy as np
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.minibatches import Batch
+from goco_mpi.core.simulator_state import SimulatorState
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.errors import divergence
+from goco_mpi.simulate.checkpoint.continuation import Continuation
 from goco_mpi.simulate.matrix.base import StackedMethod
 from goco_mpi.simulate.matrix.matrix_gradients import StackedGradients
 
@@ -31,6 +33,7 @@ def simulate(
     batch: Batch | None = None,
     observe: Observe = lambda round_, stacked_params: True,
     count: Count = lambda n_shard_gradients: None,
+    continuation: Continuation | None = None,
 ) -> Array:
     """Run ``n_rounds`` rounds and return all workers' parameters.
 
@@ -52,6 +55,8 @@ def simulate(
         Called before every round and once after the last. The run ends if it returns False. Copy X to keep it.
     count : callable (n_shard_gradients) -> object
         Called in every round with the number of shard gradients that the workers have finished.
+    continuation : Continuation, optional
+        The round and the state with which to begin. Its ``present`` may be called in ``observe``.
 
     Returns
     -------
@@ -67,7 +72,14 @@ def simulate(
     gradients = StackedGradients(local_objectives)
     all_workers, no_worker = np.ones(n_workers, dtype=bool), np.zeros(n_workers, dtype=bool)
     reweighs = type(method).weights is not StackedMethod.weights  # saves a call per worker and round
-    for t in range(n_rounds):
+    continuation = continuation or Continuation()
+    if continuation.stored is not None:
+        method.load_state_dict(continuation.stored.common["method"])
+        np.copyto(g, continuation.stored.common["gradients"])
+    continuation.present = lambda: SimulatorState(
+        {"method": method.state_dict(), "gradients": g if late == "reuse" else 0.0}, is_stacked=True
+    )
+    for t in range(continuation.round, n_rounds):
         if not observe(t, method.x):
             return method.x
         finished, parts = all_workers, None
@@ -96,7 +108,7 @@ def simulate(
         # Far below the largest float64, so that losses computed from it do not overflow.
         if not max(method.x.max(), -method.x.min()) < 1e100:
             raise divergence(t, eta)
-    observe(n_rounds, method.x)
+    observe(max(n_rounds, continuation.round), method.x)
     return method.x
 
 

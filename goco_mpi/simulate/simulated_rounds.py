@@ -1,6 +1,7 @@
 """Run an experiment in one process, in synchronous rounds: from a config to an outcome."""
 
 import functools
+import itertools
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
@@ -37,6 +38,7 @@ from goco_mpi.errors import InputError, divergence
 from goco_mpi.linear.error_estimate import estimate
 from goco_mpi.linear.model_scores import scores_of
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Ended, LossChecks, assess
+from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.pieces.sums import Computation, in_one_piece
 from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE
@@ -46,6 +48,8 @@ from goco_mpi.record.bias import of_script, with_bias
 from goco_mpi.record.convergence import judged
 from goco_mpi.record.memory import process_bytes
 from goco_mpi.record.outcome import Outcome
+from goco_mpi.simulate.checkpoint.continuation import Continuation, earlier_rows, plain_rows
+from goco_mpi.simulate.checkpoint.simulation_checkpoints import Checkpoints
 from goco_mpi.simulate.lockstep import run_in_lockstep
 from goco_mpi.simulate.matrix import StackedMethod, links_of, matrix_form, stacked_method
 from goco_mpi.simulate.matrix.matrix_adaptive_weights import StackedAdaptiveWeights
@@ -162,6 +166,17 @@ class Simulation:
             self._checks.note_gradient(mean, self.built_in.gradient(mean))
         return self._checks.has_settled(round_, loss, first_loss) and not self._checks.is_far(first_loss)
 
+    def saved(self) -> dict[str, Any]:
+        """Return the keys of a checkpoint that every simulator has from this object."""
+        checks = None if self._checks is None else replace(self._checks, safe_step=None)
+        return {"sum_bytes": self._sent_bytes, "loss_checks": checks}
+
+    def resume(self, saved: dict[str, Any]) -> None:
+        """Take over what `saved` returned, as far as a checkpoint has it."""
+        self._sent_bytes = saved.get("sum_bytes", [])
+        if self._checks is not None and (checks := saved.get("loss_checks")) is not None:
+            self._checks = replace(checks, safe_step=self._checks.safe_step)
+
     def judged(self, outcome: Outcome, needs_error: bool = True) -> Outcome:
         """Return the outcome with the facts of its model: optimum, log loss, warnings, and the error of gossip."""
         if isinstance(self.problem, OwnProblem):
@@ -223,14 +238,18 @@ class Simulation:
         """The mixing weights of every worker."""
         return [self.layout.mixing(worker) for worker in range(self.layout.n_workers)]
 
-    def run(self, observe: Observe, count: Count = lambda n_shard_gradients: None) -> Array:
+    def run(
+        self, observe: Observe, count: Count = lambda n_shard_gradients: None, continuation: Continuation | None = None
+    ) -> Array:
         """Simulate the rounds, on matrices if the method has a matrix form; otherwise as `run_method` does.
 
         Parameters and result are those of `goco_mpi.simulate.matrix_rounds.simulate`.
         """
-        step = self._matrix_form()
+        continuation = continuation or Continuation()
+        stored = continuation.stored  # a matrix form only begins in round 0, or with its own state
+        step = self._matrix_form() if continuation.round == 0 or (stored is not None and stored.is_stacked) else None
         if step is None:
-            return self.run_method(observe, count)
+            return self.run_method(observe, count, continuation)
         return simulate(
             step,
             self.local_objectives,
@@ -241,13 +260,15 @@ class Simulation:
             batch=batch(self.config),
             observe=observe,
             count=count,
+            continuation=continuation,
         )
 
-    def run_method(self, observe: Observe, count: Count = lambda n_shard_gradients: None) -> Array:
+    def run_method(
+        self, observe: Observe, count: Count = lambda n_shard_gradients: None, continuation: Continuation | None = None
+    ) -> Array:
         """Simulate the rounds with the method itself, one worker after the other. It is slower, and works for all."""
-        start = self.start.copy()
         if self.layout.method.exchange == "standby":
-            return self._run_sums(observe, count)
+            return self._run_sums(observe, count, continuation or Continuation())
         return run_in_lockstep(
             self.method,
             self.contexts,
@@ -255,20 +276,27 @@ class Simulation:
             staged(self.config, self.step_size),
             self.layout.stragglers.scripted(),
             self.config.rounds,
-            start,
+            self.start,
             late=self.config.method.late_gradients,
             batch=batch(self.config),
             observe=observe,
             count=count,
             ended=self._ended,
+            continuation=continuation,
         )
 
-    def _run_sums(self, observe: Observe, count: Count) -> Array:
+    def solver(self, continuation: Continuation) -> SolverRun:
+        """Return the solver of exact sums, in the round in which it begins."""
+        run: SolverRun = self.method.start(continuation.start(self.start), self.contexts[0])
+        continuation.follow_solver(run, self.layout.piece_holders)
+        return run
+
+    def _run_sums(self, observe: Observe, count: Count, continuation: Continuation) -> Array:
         """Run the solver in this process, with one exact sum per round and without delays."""
-        run, holders = self.method.start(self.start, self.contexts[0]), self.layout.piece_holders
-        for t in range(self.config.rounds + 1):
+        run, holders = self.solver(continuation), self.layout.piece_holders
+        for t in itertools.count(continuation.round):
             stacked_params, self.end_reason = np.tile(run.params, (holders.n_ranks, 1)), run.end_reason()
-            if not observe(t, stacked_params.copy()) or self.end_reason is not None or t == self.config.rounds:
+            if not observe(t, stacked_params.copy()) or self.end_reason is not None or t >= self.config.rounds:
                 break
             if run.next_sum.work == 1.0:
                 count(holders.n_pieces)
@@ -305,9 +333,12 @@ def _own_problem(layout: Layout) -> OwnProblem:
 
 
 def simulate_experiment(
-    config: RunConfig, n_workers: int, progress: Callable[[int], None] = lambda round_: None
+    config: RunConfig,
+    n_workers: int,
+    progress: Callable[[int], None] = lambda round_: None,
+    checkpoints: Checkpoints | None = None,
 ) -> Outcome:
-    """Run an experiment on ``n_workers`` simulated workers.
+    """Run an experiment on ``n_workers`` simulated workers. With ``checkpoints`` it is saved, and may resume.
 
     Raises
     ------
@@ -319,9 +350,12 @@ def simulate_experiment(
     if config.inject.freezes:
         raise InputError("inject.freezes needs simulated time or real ranks. Add --time, or mode = 'time' in a sweep.")
     simulation = Simulation(config, n_workers)
-    history: list[dict[str, Any]] = []
-    shard_gradients = last_round = 0
-    has_settled = False
+    checkpoints = checkpoints or Checkpoints()
+    simulation.resume(saved := checkpoints.begin(simulation.problem))
+    history = earlier_rows(saved, config.record.rank_loss)
+    last_round = checkpoints.continuation.round
+    shard_gradients: int = saved.get("shard_gradients", 0)
+    has_settled: bool = saved.get("has_settled", False)
 
     def count(n_shard_gradients: int) -> None:
         nonlocal shard_gradients
@@ -338,16 +372,24 @@ def simulate_experiment(
             }
         )
 
+    def content(stacked_params: Array) -> dict[str, Any]:
+        counts = {"shard_gradients": shard_gradients, "has_settled": has_settled}
+        return {"params": stacked_params.mean(axis=0), "history": plain_rows(history), **counts, **simulation.saved()}
+
     def observe(round_: int, stacked_params: Array) -> bool:
         nonlocal last_round, has_settled
         progress(round_)
+        if round_ > last_round:  # a checkpoint has the check of its round, but not the row
+            has_settled = simulation.has_settled(round_, stacked_params)
         last_round = round_
+        is_last = has_settled or simulation.end_reason is not None or round_ >= config.rounds
+        checkpoints.offer(round_, lambda: content(stacked_params), is_last)
         if round_ % config.record.every == 0:
             add_row(round_, stacked_params)
-        has_settled = simulation.has_settled(round_, stacked_params)
         return not has_settled
 
-    stacked_params = simulation.run(observe, count)
+    with checkpoints.during_rounds():
+        stacked_params = simulation.run(observe, count, checkpoints.continuation)
     if last_round % config.record.every:
         add_row(last_round, stacked_params)
     outcome = Outcome(

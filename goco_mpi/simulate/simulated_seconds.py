@@ -18,8 +18,11 @@ from goco_mpi.errors import InputError, RunError
 from goco_mpi.protocol.counters import CumulativeCost
 from goco_mpi.record.bias import with_bias
 from goco_mpi.record.outcome import Outcome
+from goco_mpi.simulate.checkpoint.continuation import earlier_rows, plain_rows
+from goco_mpi.simulate.checkpoint.simulation_checkpoints import Checkpoints
 from goco_mpi.simulate.simulated_rounds import Simulation
 from goco_mpi.simulate.timed import Network, Pacing
+from goco_mpi.simulate.timed.rank_states import RankStates
 from goco_mpi.simulate.traces import read_traces
 
 
@@ -52,10 +55,11 @@ def cost_model(config: RunConfig, rows_each: float) -> CostModel:
 
 @dataclass(frozen=True, eq=False)
 class TimedOutcome:
-    """An outcome, and the number of simulated events."""
+    """An outcome, the number of simulated events, and the rounds of all workers before the simulation resumed."""
 
     outcome: Outcome
     n_events: int
+    n_earlier_rounds: int
 
 
 def simulate_in_time(
@@ -66,6 +70,7 @@ def simulate_in_time(
     measured: bool = False,
     judged: bool = True,
     network: Callable[..., Network] = Network,
+    checkpoints: Checkpoints | None = None,
 ) -> TimedOutcome:
     """Run an experiment on simulated workers in simulated time.
 
@@ -88,6 +93,8 @@ def simulate_in_time(
         Whether the outcome of gossip gets an estimate of its remaining error.
     network : callable
         Takes the arguments of `Network`. Its ranks may be driven in another way, such as with stalls.
+    checkpoints : Checkpoints, optional
+        They save the simulation, which may resume from one of them.
 
     Raises
     ------
@@ -107,7 +114,11 @@ def simulate_in_time(
         stragglers = stragglers.without_seconds()
     if cost is None:
         cost = cost_model(config, simulation.problem.n_rows / n_workers)
-    history: list[dict[str, Any]] = []
+    checkpoints = checkpoints or Checkpoints()
+    simulation.resume(saved := checkpoints.begin(simulation.problem))
+    history, continuation = earlier_rows(saved, config.record.rank_loss), checkpoints.continuation
+    states = RankStates(saved, continuation, checkpoints.needs_last)
+    has_settled: bool = saved.get("has_settled", False)
     reason = "rounds"
     sums = simulation.preconditioner_set_up
     set_up_s = 0.0 if sums is None else sums.seconds(stragglers, cost)
@@ -121,34 +132,46 @@ def simulate_in_time(
         return {"round": round_, "wall_s": wall_s, **simulation.evaluate(params), **spent._asdict()}
 
     def observe(round_: int, now: float, stacked_params: Array, spent: CumulativeCost) -> bool:
-        nonlocal reason
-        progress(round_)
+        nonlocal reason, has_settled
+        is_new = not history or history[-1]["round"] < round_  # a resumed run judges the last row of its checkpoint
+        if is_new:
+            progress(round_)
         if round_ < config.rounds:  # the last row is added at the end
-            history.append(row(round_, now, stacked_params, spent))
+            if is_new:
+                history.append(row(round_, now, stacked_params, spent))
             if config.stop.target_loss is not None and history[-1]["loss"] <= config.stop.target_loss:
                 reason = "target_loss"
             elif config.stop.time_limit_s is not None and history[-1]["wall_s"] >= config.stop.time_limit_s:
                 reason = "time_limit_s"
-            elif simulation.has_settled(round_, stacked_params):
+            elif has_settled := has_settled or (is_new and simulation.has_settled(round_, stacked_params)):
                 reason = "tolerance"
         return reason == "rounds"
 
-    run = network(
-        simulation.method,
+    def content() -> dict[str, Any]:
+        return {"history": plain_rows(history), "has_settled": has_settled, **states.saved(), **simulation.saved()}
+
+    solver = simulation.solver(continuation) if simulation.method.exchange == "standby" else None
+    earlier_end = solver.end_reason() if solver is not None and saved else None
+    ranks = network(
+        simulation.method if solver is None else solver,
         simulation.contexts,
         simulation.mixings,
         staged(config, simulation.step_size),
         stragglers,
         cost,
         Pacing(config.method.late_gradients, config.method.gradient_deadline_s, config.method.message_deadline_s),
-        config.rounds,
-        simulation.start.copy(),
+        config.rounds if earlier_end is None else continuation.round,
+        continuation.start(simulation.start),
         batch=batch(config),
-    ).run(observe, config.record.every)
+        states=states,
+    )
+    with checkpoints.during_rounds():
+        run = ranks.run(observe, config.record.every, lambda round_: checkpoints.offer(round_, content))
+        checkpoints.offer(states.newest_round, content, is_last=True)
     if not math.isfinite(set_up_s + run.wall_s):
         raise RunError("The run never ends: all workers wait for one that never finishes its gradient.")
     last_round = history[-1]["round"] if run.stopped else run.last_round
-    reason = run.stop_reason or reason
+    reason = run.stop_reason or earlier_end or reason
     if history[-1]["round"] == last_round:
         history.pop()
     ends = [rank["wall_s"] for rank in run.ranks]
@@ -172,4 +195,5 @@ def simulate_in_time(
         left_out=left_out(range(n_workers), run.attendances),
         first_params=simulation.start if simulation.start.any() else None,
     )
-    return TimedOutcome(simulation.judged(with_bias(simulation.layout, outcome, run.given), judged), run.n_events)
+    outcome = simulation.judged(with_bias(simulation.layout, outcome, run.given), judged)
+    return TimedOutcome(outcome, run.n_events, sum(rank["rounds"] for rank in saved.get("ranks", ())))

@@ -109,7 +109,8 @@ def test_a_simulation_keeps_checkpoints_beyond_the_result(option):
 
 def test_a_simulation_replaces_a_stopped_run_with_its_checkpoints():
     stop()
-    assert goco(f"{SIMULATE} --force") == 0 and not Path("out.checkpoints").exists()
+    earlier = set(Path("out.checkpoints").iterdir())
+    assert goco(f"{SIMULATE} --force") == 0 and earlier and not any(path.exists() for path in earlier)
 
 
 @pytest.mark.parametrize("command", [RUN, SIMULATE, "sweep s.toml --out out --jobs 1"])

@@ -368,7 +368,7 @@ def test_an_interrupted_sweep_can_be_continued(tmp_path: Path, how: signal.Signa
     while any(alive(pid) for pid in started) and time.monotonic() < end:
         os.sched_yield()
     assert not any(alive(pid) for pid in started)
-    assert len(list((out / "runs").iterdir())) == 1
+    assert len([path for path in (out / "runs").iterdir() if path.suffix != ".checkpoints"]) == 1
     if how is signal.SIGINT:
         assert [row["status"] for row in table(out)] == ["done"] * 2 + ["missing"] * 2
     failed, lines = run(sweep_of(tmp_path, LONG.replace(", 100_000_000, 100_000_001", "")), out)

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Any
 
 from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.methods.base import Task, WorkerContext
@@ -9,6 +10,7 @@ from goco_mpi.core.share_models.expansion import MAX_REACH, Expansion, Reach, ex
 from goco_mpi.core.share_models.hessian import sample_fraction
 from goco_mpi.core.share_models.minimum import Inverse, Minimum, inverse_of, minimum_of
 from goco_mpi.core.share_models.model import Laggard, Model, Point
+from goco_mpi.core.share_models.steps import Steps
 from goco_mpi.errors import InputError
 from goco_mpi.linear.problem import Problem
 
@@ -123,6 +125,23 @@ class HeldShares:
         self.n_unfinished = 0
         return turn.model
 
+    def state_dict(self) -> dict[str, Any]:
+        """Return the state of the rows without the rows. Only a simulation stores it, to resume with the same bits."""
+        expansions = {share: (replace(one, parts=()), round_) for share, (one, round_) in self._expansions.items()}
+        return {"expansions": expansions, "inverse": self._inverse, "sufficed": self.sufficed}
+
+    def load_state_dict(self, state: dict[str, Any]) -> Iterator[None]:
+        """Restore what `state_dict` returned between two turns, and yield after every block of work."""
+        self._inverse, self.sufficed = state["inverse"], state["sufficed"]
+        for share, (stored, round_) in state["expansions"].items():
+            first = yield from self.first_expansion(share)
+            self._expansions[share] = replace(stored, parts=first.parts), round_
+
+    def first_expansion(self, share: int) -> Steps[Expansion]:
+        """Return the rows of a share before its first model."""
+        rows = [self.problem.rows(shard) for shard in self.grid.shards(share)]
+        return first_expansion(self.problem.objective, rows, self.has_intercept)
+
     def minimum(self, total: Model) -> Minimum:
         """Return the minimum of a sum of models."""
         self._inverse = inverse_of(self.problem.objective, total, self.has_intercept, self._inverse)
@@ -180,8 +199,7 @@ class Turn(Task):
         shares, problem, earlier = self.shares, self.shares.problem, self.expansion
         shares.n_unfinished += 1
         if earlier is None:
-            rows = [problem.rows(shard) for shard in shares.grid.shards(self.share)]
-            earlier = yield from first_expansion(problem.objective, rows, shares.has_intercept)
+            earlier = yield from shares.first_expansion(self.share)
         fraction = (
             sample_fraction(problem.objective, earlier.parts, shares.grid.holders.n_ranks) if self.is_far else 1.0
         )

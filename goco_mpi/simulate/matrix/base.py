@@ -39,6 +39,22 @@ class StackedMethod(ABC):
         """Receive the fraction of its gradient that each worker finished in this round, shape (n_workers,)."""
         return
 
+    def state_dict(self) -> dict[str, Any]:
+        """Return the attributes for a checkpoint, without functions and sparse matrices, which never change."""
+        return {
+            name: value.state_dict() if isinstance(value, StackedMethod | Links) else value
+            for name, value in vars(self).items()
+            if not (callable(value) or sp.issparse(value))
+        }
+
+    def load_state_dict(self, state: dict[str, Any]) -> None:
+        """Restore what `state_dict` returned."""
+        for name, value in state.items():
+            if isinstance(part := getattr(self, name, None), StackedMethod | Links):
+                part.load_state_dict(value)
+            else:
+                setattr(self, name, value)
+
     @abstractmethod
     def advance(self, g: Array, finished: Finished, eta: float, t: int) -> None:
         """Compute one round.
@@ -96,6 +112,14 @@ class Links:
     def degrees(self) -> NDArray[np.int64]:
         """Number of neighbours of each worker."""
         return np.bincount(self.dest, minlength=self.matrix.shape[0])
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the newest messages, for a checkpoint."""
+        return {"last": self.last, "last_round": self.last_round}
+
+    def load_state_dict(self, state: dict[str, Any]) -> None:
+        """Restore what `state_dict` returned."""
+        self.last, self.last_round = state["last"], state["last_round"]
 
     def deliver(self, messages: Array, t: int) -> None:
         """Deliver the messages of a round, shape (n_workers, message_size), except the lost ones."""

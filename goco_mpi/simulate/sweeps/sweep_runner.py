@@ -1,6 +1,6 @@
 """Run the members of a sweep, and collect their histories in one table (``goco sweep``).
 
-An interrupted sweep can be continued: members with a complete run directory are not run again, and those on MPI
+An interrupted sweep can be continued: members with a complete run directory are not run again, and the others
 resume from their checkpoints.
 """
 
@@ -14,6 +14,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor, as_completed
@@ -24,6 +25,7 @@ from typing import Any
 
 import numpy as np
 
+from goco_mpi.config.compatibility import with_rates
 from goco_mpi.errors import GocoError, InputError, RunError, advice_for
 from goco_mpi.record import checkpoint_files, resumable
 from goco_mpi.record.endings import ASKED_TO_STOP
@@ -32,6 +34,9 @@ from goco_mpi.record.output_file import FileKind
 from goco_mpi.record.own_files import check_writable
 from goco_mpi.record.problems import find_problem
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run, write_run
+from goco_mpi.simulate.checkpoint.delayed_signals import GRACE_S
+from goco_mpi.simulate.checkpoint.resume import SimulationJob, checkpoints_to_resume
+from goco_mpi.simulate.checkpoint.simulation_checkpoints import DirectoryCheckpoints
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 from goco_mpi.simulate.sweeps.same_models import check_same_models
@@ -42,6 +47,8 @@ from goco_mpi.simulate.thread_limit import limited_threads
 
 MPIEXEC_EXIT_S = 20.0
 """Time that an interrupted mpiexec has to end its ranks."""
+MIN_SAVED_WORK_S = 1.0
+"""A simulated member with less work gets no checkpoint at its end or on a signal, which would slow down the sweep."""
 _HEADER = re.compile(f"member,variant,(.*,)?ranks,seed,run,status,reason,{','.join(HISTORY)}\r?\n".encode())
 _TABLE = FileKind("table of a sweep", "--out", lambda file: bool(_HEADER.fullmatch(file.readline(1 << 20))))
 
@@ -216,7 +223,7 @@ def _simulate_all(members: Sequence[Member], out: Path, jobs: int, ended: Ended,
             min(jobs, len(members)), multiprocessing.get_context("spawn"), initializer=_start_worker
         )
         try:
-            futures = {pool.submit(_simulate, member, mode): member for member in members}
+            futures = {pool.submit(_simulate, member, mode, out): member for member in members}
             for future in as_completed(futures):
                 member = futures.pop(future)
                 ended(member, _write(future, member, out))
@@ -227,14 +234,14 @@ def _simulate_all(members: Sequence[Member], out: Path, jobs: int, ended: Ended,
             if isinstance(error, BrokenProcessPool):
                 raise RunError(
                     "A process of the sweep was killed, perhaps because there was not enough memory. Run the same "
-                    "command again with fewer --jobs: finished members are kept."
+                    "command again with fewer --jobs: finished members are kept, and the others resume."
                 ) from None
             raise
         pool.shutdown()
 
 
 def _start_worker() -> None:
-    """Ignore Ctrl-C, which the parent process handles, and exit as soon as the parent has ended."""
+    """Ignore Ctrl-C, which the parent process handles, and end after a checkpoint when the parent has ended."""
     previous = signal.signal(signal.SIGINT, lambda number, frame: None)  # unlike SIG_IGN, no program inherits this
     os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGINT, previous))
     parent = multiprocessing.parent_process()
@@ -243,27 +250,40 @@ def _start_worker() -> None:
 
     def watch() -> None:
         connection.wait([sentinel])
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
+        time.sleep(2 * GRACE_S)  # for the round and its checkpoint
         os._exit(1)
 
     threading.Thread(target=watch, daemon=True).start()
 
 
-def _simulate(member: Member, mode: str) -> Outcome | str:
-    """Return the outcome, or an error message."""
+def _simulate(member: Member, mode: str, out: Path) -> Outcome | str:
+    """Return the outcome, or an error message. The member resumes if it has checkpoints."""
     assert member.config is not None
+    has_time, directory = mode == "time", run_directory(out, member)
+    job = SimulationJob(with_rates(member.config, has_time), member.workers, has_time)
     try:
+        earlier = checkpoints_to_resume(directory, job)
+        checkpoints = DirectoryCheckpoints(directory, job, earlier, min_work_s=MIN_SAVED_WORK_S)
         with advice_for(member.config):
-            if mode == "time":
-                return simulate_in_time(member.config, member.workers).outcome
-            return simulate_experiment(member.config, member.workers)
+            if has_time:
+                return simulate_in_time(member.config, member.workers, checkpoints=checkpoints).outcome
+            return simulate_experiment(member.config, member.workers, checkpoints=checkpoints)
+    except InputError as error:
+        saved = checkpoint_files.directory_of(directory)
+        return f"{error} {_way_to_restart(saved)}" if checkpoint_files.has_files(saved) else str(error)
     except GocoError as error:
         return str(error)
     except MemoryError:
         return "There is not enough memory."
 
 
+def _way_to_restart(checkpoints: Path) -> str:
+    return f"To start this member of the sweep from the beginning, delete {str(checkpoints)!r}."
+
+
 def _write(future: Future[Outcome | str], member: Member, out: Path) -> str:
-    """Write the record of a simulation, and return its error message or an empty text."""
+    """Write the record of a simulation, and delete its checkpoints. Return its error message or an empty text."""
     outcome = future.result()
     if isinstance(outcome, str):
         return outcome
@@ -273,6 +293,7 @@ def _write(future: Future[Outcome | str], member: Member, out: Path) -> str:
         write_run(run_directory(out, member), member.config, environment, outcome, force=True)
     except GocoError as error:
         return str(error)
+    checkpoint_files.remove_all(checkpoint_files.directory_of(run_directory(out, member)))
     return ""
 
 
@@ -288,7 +309,7 @@ def _train_all(members: Sequence[Member], out: Path, mpiexec: Sequence[str], end
         start = "--resume" if resumes else "--force"
         error = _launch([*command, "--ranks", str(member.workers), "--out", str(directory), start, "--quiet"])
         if error and resumes:
-            error += f" To start this member of the sweep from the beginning, delete {str(checkpoints)!r}."
+            error += f" {_way_to_restart(checkpoints)}"
         ended(member, error)
         record = None if error else _stored(out, member)
         if record is not None and record.run["result"]["stopped_by"] == "signal":

@@ -36,6 +36,7 @@ from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.events import Events
 from goco_mpi.record.recorders import EventRecorder
 from goco_mpi.simulate.timed.event_queue import Kind, Queue, rare_garbage_collection
+from goco_mpi.simulate.timed.rank_states import RankStates
 from goco_mpi.simulate.timed.timed_exchange import TimedAllreduceExchange, TimedGossipExchange, TimedSumTransport
 from goco_mpi.simulate.timed.timed_rank import SimulatedGradientWork, TimedRank
 
@@ -123,6 +124,8 @@ class Network:
         Whether to record the events of `goco_mpi.record.events`.
     batch : Batch, optional
         The rows from which a gradient is computed. Default: all.
+    states : RankStates, optional
+        Restores the ranks from a checkpoint, and takes their states for the next one.
 
     Raises
     ------
@@ -146,8 +149,10 @@ class Network:
         start: Array,
         record_events: bool = False,
         batch: Batch | None = None,
+        states: RankStates | None = None,
     ) -> None:
         self._queue = Queue()
+        self._states, self._newest_round = states, 0
         self._cost = cost
         self._n_rounds = n_rounds
         self._stragglers = stragglers
@@ -193,7 +198,8 @@ class Network:
                     n_single_shards = local.n_shards
                 recorders = [EventRecorder(exchange.degree, n_single_shards)]
                 self._recorders += recorders
-            rounds = RankRounds(worker, method.start(start, context), exchange, n_rounds, recorders, clock)
+            observers = [*recorders, *([] if states is None else [states.new_observer()])]
+            rounds = RankRounds(worker, method.start(start, context), exchange, n_rounds, observers, clock)
             self._ranks.append(self.rank_class(self._queue, rounds, exchange, gradients, self._round_changed))
         # For each worker, the indices of its neighbours by their number.
         self._indices = [{neighbor: index for index, neighbor in enumerate(one.neighbors)} for one in contexts]
@@ -271,6 +277,7 @@ class Network:
 
     def _round_changed(self, rank: TimedRank, before: int) -> None:
         """Count the ranks that have reached a round; a row of the history is due when half of them have."""
+        self._newest_round = max(self._newest_round, rank.rounds.round)
         for row in range(before // self._every + 1, rank.rounds.round // self._every + 1):
             while len(self._n_passed) <= row:
                 self._n_passed.append(0)
@@ -289,7 +296,12 @@ class Network:
         return freezes
 
     @rare_garbage_collection()
-    def run(self, observe: Observe = lambda *_: True, every: int | None = None) -> TimedRun:
+    def run(
+        self,
+        observe: Observe = lambda *_: True,
+        every: int | None = None,
+        pause: Callable[[int], None] = lambda round_: None,
+    ) -> TimedRun:
         """Simulate all rounds.
 
         Parameters
@@ -299,6 +311,8 @@ class Network:
             all that are not far behind. If it returns False the run ends.
         every : int, optional
             Default: the number of rounds.
+        pause : callable (round) -> None
+            Called between two times at which events happen, when the fastest worker has reached a further round.
 
         Raises
         ------
@@ -306,7 +320,13 @@ class Network:
             If the parameters grow without bound.
         """
         self._every = every or self._n_rounds
-        stopped = not observe(0, 0.0, self._stacked(), CumulativeCost(0.0, 0.0))
+        if self._states is not None:
+            self._states.attach([rank.rounds for rank in self._ranks], self._queue)
+            for rank in self._ranks:
+                self._round_changed(rank, 0)
+            oldest_round = min(rank.rounds.round for rank in self._ranks)
+            self._due = [round_ for round_ in self._due if round_ >= oldest_round]  # no rank has earlier parameters
+        stopped, paused_in = not observe(0, 0.0, self._stacked(), CumulativeCost(0.0, 0.0)), self._newest_round
         for worker, rank in enumerate(self._ranks):
             rank.is_frozen = partial(self._is_frozen, worker) if self._stragglers.injection.freezes else None
             rank.begin()
@@ -316,6 +336,8 @@ class Network:
                 stacked = self._stacked()[counted([rank.rounds.attendance for rank in self._ranks])]
                 stopped = not all(observe(round_, self._queue.now, stacked, self._spent()) for round_ in due)
                 continue
+            if paused_in < self._newest_round and self._queue.next_s > self._queue.now:
+                pause(paused_in := self._newest_round)
             action = self._queue.next()
             if action is None:
                 break

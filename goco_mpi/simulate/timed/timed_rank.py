@@ -99,6 +99,8 @@ class SimulatedGradientWork(GradientWork):
     ----------
     task : Task
         The progress of the current gradient.
+    n_begun : int
+        Number of the gradients so far.
     """
 
     def __init__(
@@ -116,21 +118,21 @@ class SimulatedGradientWork(GradientWork):
         self._clock = clock
         self._n_rows = n_rows(local, batch)
         self.task = Task(0.0, 0.0, 0.0)
-        self._n_begun = 0
+        self.n_begun = 0
 
     def start(
         self, params: object, round_: int, step: int, encoding: Encoding | None = None, task: base.Task | None = None
     ) -> None:
         """Begin a gradient; see `GradientWork.start`. A task is computed at once, as its duration depends on that."""
         super().start(params, round_, step, encoding, task)  # type: ignore[arg-type]
-        own_s = self._cost.gradient_s(self._rank, self._n_begun, self._n_rows) * self._stragglers.slowness(self._rank)
+        own_s = self._cost.gradient_s(self._rank, self.n_begun, self._n_rows) * self._stragglers.slowness(self._rank)
         least_s = self._stragglers.duration_s(self._rank, round_)
         if task is not None:
             while self.compute_block():
                 pass
             own_s *= task.work * len(task.shards) / self._local.n_shards if task.shards else 1.0
             least_s *= task.work
-        self._n_begun += 1
+        self.n_begun += 1
         if self._local.has_small_blocks:
             self.task = Task(self._clock(), own_s, least_s)
         else:
@@ -206,6 +208,8 @@ class TimedRank:
 
     def begin(self) -> None:
         """Begin the first round."""
+        self._round = self.rounds.round
+        self._gradients.n_begun = self.rounds.counts.rounds  # a resumed rank goes on in its trace
         self._actions = self.rounds.run()
         self._continue()
 

@@ -1,0 +1,1 @@
+"""Save a simulation that has a run directory, and resume it."""
