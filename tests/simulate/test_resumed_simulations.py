@@ -18,8 +18,12 @@ import pytest
 from goco_mpi.cli.main import main
 from goco_mpi.cli.progress import Progress
 from goco_mpi.data.problem import PooledProblem
+from goco_mpi.linear.solvers.solver_run import SolverRun
+from goco_mpi.linear.solvers.start import Start
+from goco_mpi.pieces.sums import Reached, Sum
 from goco_mpi.record import checkpoint_files
 from goco_mpi.simulate.checkpoint import delayed_signals, simulation_checkpoints
+from goco_mpi.simulate.checkpoint.continuation import Continuation
 from goco_mpi.simulate.simulated_rounds import Simulation
 
 EXPERIMENT = """
@@ -168,6 +172,20 @@ def test_a_failed_evaluation_loses_no_round(name, options, shown, monkeypatch):
     assert record("out")["params.npy"] == record("whole")["params.npy"]
     np.testing.assert_array_equal(table("out")["round"], table("whole")["round"])
     assert record("out")["stopped_by"] == record("whole")["stopped_by"]
+
+
+def test_a_solver_resumes_in_the_middle_of_an_iteration():
+    def two_sums_each(state, watch):
+        while True:
+            total = (yield Sum("first", lambda _: np.ones(1))) + (yield Sum("second", lambda _: np.full(1, 10.0)))
+            yield Reached(state := Start(state.params() + total))
+
+    holders, continuation = SimpleNamespace(total=lambda term: term(0)), Continuation()
+    for _ in range(4):  # each job takes one sum
+        continuation = Continuation(stored=continuation.present())
+        continuation.follow_solver(run := SolverRun(two_sums_each, Start(np.zeros(1))), holders)
+        run.end_round(holders.total(run.term))
+    assert run.params.tolist() == [22.0]
 
 
 def test_the_last_checkpoint_comes_before_the_last_score(shown, monkeypatch):

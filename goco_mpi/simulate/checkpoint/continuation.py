@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.core.methods.lbfgs import RoundState, resume
+from goco_mpi.core.methods.lbfgs import RoundState
 from goco_mpi.core.simulator_state import SimulatorState
 from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.pieces.piece_holders import PieceHolders
@@ -54,7 +54,9 @@ class Continuation:
         A solver only restarts at the beginning of an iteration. So the sums since then are taken again, unobserved.
         """
         if self.stored is not None:
-            for _ in range(resume(run, self.stored.common["solver"])):
+            stored: RoundState = self.stored.common["solver"]
+            run.start_at(stored.solver)
+            for _ in range(stored.n_repeated):
                 if run.request is not None:
                     run.end_round(holders.total(run.term))
         self.present = lambda: SimulatorState({"solver": RoundState(run.params, run.solver, run.n_repeated)})

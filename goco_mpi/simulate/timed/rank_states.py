@@ -124,8 +124,10 @@ def _with_counts(new: dict[str, Any], row: Mapping[str, Any], round_: int) -> di
     def counts(kind: type[Any]) -> Any:
         return kind(**{field.name: row[field.name] for field in dataclasses.fields(kind) if field.name in row})
 
-    return {name: value for name, value in new.items() if name not in ("attendance", "tally")} | {
+    return new | {
         "round": round_,
+        "attendance": [round_],
+        "tally": None,
         "counts": counts(RunCounts),
         "gradients": {"last": None, "counts": dataclasses.astuple(counts(GradientCounts))},
         "exchange": {"counts": counts(ExchangeCounts)},
