@@ -11,6 +11,20 @@ SUPPORT = str(Path(freezing_rank.__file__).parent)
 SHORT = f"import os, signal, sys, time\nsys.path.insert(0, {SUPPORT!r})\nimport goco_mpi, short_timeouts\n"
 RANK = "from mpi4py import MPI\nrank = MPI.COMM_WORLD.rank\n"
 FREEZE = "os.kill(os.getpid(), signal.SIGSTOP)"
+# A rank works until another one has waited for it beyond all default timeouts, and has decided to go on waiting.
+WORK = "while not os.path.exists('waited'): time.sleep(0.05)"
+WORK_WITH_GIL = "__import__('ctypes').PyDLL(None).system(b'until [ -e waited ]; do sleep 0.05; done')"
+NOTE_LONG_WAITS = """
+from goco_mpi.mpi.membership import waiting
+def note_wait(seconds, note=waiting.notices.note_wait):
+    note(seconds)
+    if seconds > short_timeouts.limits.NEEDED_S + 3.0:
+        open("waited", "w").close()
+def check(wait, *arguments, check=waiting.RankWait.check, **named):
+    check(wait, *arguments, **named)
+    note_wait(wait.waited_s, note=lambda seconds: None)
+waiting.notices.note_wait, waiting.RankWait.check = note_wait, check
+"""
 FIRST_CALLS = {
     "world": "goco_mpi.train('experiment.toml', out='out')",
     "group": "goco_mpi.train('experiment.toml', out='out', comm=group)",
@@ -36,8 +50,8 @@ def test_a_program_ends_with_its_model_beside_a_frozen_rank(mpiexec, tmp_path, e
 def test_the_first_call_tells_a_frozen_rank_from_a_busy_one(start, call, is_frozen):
     size = 2 if call == "fit of a group" else 3
     job = start(
-        f"{RANK}group = MPI.COMM_WORLD.Split(rank < {size})\n"
-        f"goco_mpi.LogisticRegression\nif rank == 1: {FREEZE if is_frozen else 'time.sleep(13)'}\n"
+        f"{RANK}{NOTE_LONG_WAITS}group = MPI.COMM_WORLD.Split(rank < {size})\n"
+        f"goco_mpi.LogisticRegression\nif rank == 1:\n    {FREEZE if is_frozen else WORK}\n"
         f"if rank < {size}: {FIRST_CALLS[call]}"
     )
     assert job.wait() == is_frozen, job.log
@@ -57,13 +71,15 @@ def test_a_rank_that_has_ended_answers_no_first_fit_of_its_group(start):
 
 
 def test_the_variable_lengthens_the_first_wait(mpiexec, tmp_path):
-    program = f"{SHORT}{RANK}import ctypes\nif rank: ctypes.PyDLL(None).sleep(10)\n{FIRST_CALLS['world']}"
+    program = f"{SHORT}{RANK}{NOTE_LONG_WAITS}if rank: {WORK_WITH_GIL}\n{FIRST_CALLS['world']}"
     job = Job(mpiexec, tmp_path, program, n_ranks=2, limit_s=600)
     assert job.wait() == 0, job.log
 
 
 def test_long_work_after_a_call_ends_no_job(start):
-    job = start(f"{RANK}goco_mpi.train('experiment.toml')\nif rank == 0: time.sleep(10); print('done')")
+    job = start(
+        f"{RANK}{NOTE_LONG_WAITS}goco_mpi.train('experiment.toml')\nif rank == 0:\n    {WORK}\n    print('done')"
+    )
     assert (job.wait(), job.log.count("done")) == (0, 1), job.log
 
 
