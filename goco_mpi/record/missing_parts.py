@@ -18,7 +18,8 @@ def of_portable(part: Stored) -> Stored:
     def counts(kind: Any) -> Any:
         return kind(**{field.name: part["costs"].get(field.name, 0) for field in fields(kind)})
 
-    found = {name: part[name] for name in ("round", "set_up_bytes", "attendance", "tally", "solver") if name in part}
+    names = "round", "set_up_bytes", "attendance", "tally", "solver"
+    found: Stored = {name: part[name] for name in names if name in part}
     if "params" in part:
         found |= {"params": part.get("result", part["params"]), "state": None}
     return found | {
