@@ -8,7 +8,10 @@ from typing import Self
 
 GRACE_S = 20.0
 """Time for which a signal waits for the end of a round."""
-_DEFAULT_HANDLERS = {signal.SIGTERM: signal.SIG_DFL, signal.SIGINT: signal.default_int_handler}
+_DEFAULT_HANDLERS: dict[signal.Signals, signal._HANDLER] = {
+    signal.SIGTERM: signal.SIG_DFL,
+    signal.SIGINT: signal.default_int_handler,
+}
 _delayed: list[signal.Signals] = []
 _forking = threading.local()
 
