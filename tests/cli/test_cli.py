@@ -392,7 +392,7 @@ def test_only_force_replaces_earlier_run(experiment: Path, capsys: pytest.Captur
     assert main([*command, "--set", "seed=2", "--force"]) == 0
     assert content(out)["params.npy"] != earlier["params.npy"]
     assert sorted(content(out)) == FILES
-    assert {path.name for path in experiment.parent.iterdir()} == {"small.toml", "out"}
+    assert {path.name for path in experiment.parent.iterdir()} == {"small.toml", "out", "out.checkpoints"}
 
 
 @pytest.mark.medium
