@@ -76,7 +76,7 @@ def is_plain_file(path: Path) -> bool:
 def write_trial(directory: Path) -> None:
     """Write and delete a small file in a directory, or in its nearest parent if it does not exist yet.
 
-    Permissions alone do not show a full disk or a quota.
+    Permissions alone do not show a full disk, a quota, or a name that is too long for its temporary forms.
 
     Raises
     ------
@@ -84,7 +84,9 @@ def write_trial(directory: Path) -> None:
         If the file cannot be written.
     """
     place = resolve(directory)
-    trial = _temporary(next(one for one in (place, *place.parents) if one.exists()) / "trial")
+    existing = next(one for one in (place, *place.parents) if one.exists())
+    longest = max((len(os.fsencode(name)) for name in place.relative_to(existing).parts), default=0)
+    trial = _temporary(existing / "trial".ljust(longest + len(_REPLACED), "_"))
     with trial.open("xb") as file:
         try:
             file.write(os.urandom(TRIAL_BYTES))  # a file system may store no zeros

@@ -482,8 +482,12 @@ def test_empty_directory_can_be_used(experiment: Path) -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.variants(1)
-@pytest.mark.parametrize("place", ["small.toml/out", "x" * 300], ids=["below a file", "name too long"])
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(
+    "place",
+    ["small.toml/out", "x" * 300, "é" * 120, "x" * 300 + "/out"],
+    ids=["below a file", "name too long", "temporary name too long", "parent too long"],
+)
 def test_unwritable_directory_is_refused_before_training(experiment: Path, place: str) -> None:
     # With so many rounds the test ends in time only if the command fails before the first one.
     command = [*GOCO, "run", experiment, "--set", f"rounds={10**9}", "--out", place]
