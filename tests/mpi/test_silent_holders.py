@@ -12,7 +12,7 @@ import goco_mpi
 from goco_mpi.mpi.gossip.share_wait import ShareWait
 
 def hang(self, rank):
-    if rank.worker.context.worker > 0 and rank.counts.rounds == 1:
+    if rank.context.worker > 0 and rank.counts.rounds == 1:
         time.sleep(600)
 
 ShareWait.before_round = hang

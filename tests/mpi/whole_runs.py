@@ -42,8 +42,8 @@ class EndOnSlowRank(Observer):
         self._slow, self._n_rounds = slow, n_rounds
 
     def after_round(self, rank: RankRounds) -> None:
-        is_far = rank.round >= self._n_rounds and rank.worker.gradients.counts.gradients >= 5
-        if rank.worker.context.worker == self._slow and is_far:
+        is_far = rank.round >= self._n_rounds and rank.gradient_counts.gradients >= 5
+        if rank.context.worker == self._slow and is_far:
             rank.stop("callback")
 
 

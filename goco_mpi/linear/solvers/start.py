@@ -63,6 +63,10 @@ class Start(SolverState):
         """See `SolverState`."""
         return super().portable() | {"first_norm": self.first_norm}
 
+    def continued(self, portable: dict[str, Any]) -> Start:
+        """Return a new solver that starts at the parameters."""
+        return Start(portable["params"], n_passes=portable["n_passes"], first_norm=portable.get("first_norm", 0.0))
+
     def loss(self) -> float | None:
         """See `SolverState`."""
         return self.value

@@ -95,9 +95,9 @@ class InterimResult(ABC):
         """Return the plain values from which any version of goco can go on. Their keys are a stored format."""
         return {"params": self.params(), "n_passes": self.n_passes}
 
-    @abstractmethod
-    def continued(self, portable: dict[str, Any]) -> InterimResult:
-        """Return the state in which an algorithm with this first state goes on from a `portable` one."""
+    def continued(self, portable: dict[str, Any]) -> Self:
+        """Return how an algorithm with this first state goes on from a `portable` one. By default it begins again."""
+        return self
 
     def loss(self) -> float | None:
         """Return F at `params`; None before it has been computed on all rows."""
@@ -182,12 +182,6 @@ class SolverState(InterimResult):
         ArgumentError
             If no model can be fitted to the data.
         """
-
-    def continued(self, portable: dict[str, Any]) -> SolverState:
-        """Return a new solver that starts at the parameters."""
-        from goco_mpi.linear.solvers.start import Start  # it imports this module
-
-        return Start(portable["params"], n_passes=portable["n_passes"], first_norm=portable.get("first_norm", 0.0))
 
     def for_restart(self) -> SolverState:
         """See `InterimResult`."""

@@ -10,7 +10,6 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import astuple
 from functools import partial
-from types import SimpleNamespace
 from typing import Any
 
 from goco_mpi.compute.vectors import Array
@@ -62,7 +61,6 @@ class SumRounds(Rounds):
         super().__init__(context, computation, others, GradientCounts(), n_rounds, observers, clock)
         self.computation, self.rules, self._stragglers = computation, rules, stragglers
         self._intervals, self.losses = intervals, computation.losses
-        self.worker = SimpleNamespace(context=context, gradients=SimpleNamespace(counts=self.gradient_counts))
 
     def run(self) -> Actions[None]:
         """Go through all rounds."""

@@ -69,11 +69,9 @@ class SumEngine(Engine):
         self._driver = driver = SumDriver(self.session, layout.piece_holders, comm=self.session.comm.plain)
         driver.rules.sums.expect_late(self.on_time.late)
         intervals = [1] if self.needs.params else _join_intervals(config, self.checkpoints is not None)
-        rank = SumRounds(
+        return SumRounds(
             state, driver.rules, layout.stragglers, context, config.rounds, observers, time.perf_counter, intervals
         )
-        rank.worker.method = layout.method
-        return rank
 
     # --- the rounds ---
 
