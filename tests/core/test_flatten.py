@@ -125,7 +125,7 @@ def test_the_default_method_continues_from_its_restored_state(half: int) -> None
     go(run, half, 2 * HALF)
     go(resumed, half - resume(resumed, stored), 2 * HALF)
     np.testing.assert_array_equal(resumed.params, run.params)
-    assert (run.params != stored.params).any()
+    assert (run.params != stored["state"].params).any()
 
 
 def test_numbers_and_containers_are_restored() -> None:

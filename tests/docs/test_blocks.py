@@ -248,6 +248,8 @@ def known_options() -> dict[str, set[str]]:
 @pytest.mark.parametrize("page", [*PAGES, "CHANGELOG.md"])
 def test_page_names_only_existing_commands_options_and_keys(page: str) -> None:
     options, keys = known_options(), set(key_names())
+    if page == "CHANGELOG.md":  # it has the upgrade steps for removed keys
+        keys.add("data.table_rules")
     unknown = []
     for code in inline_code(page):
         words = code.split()
