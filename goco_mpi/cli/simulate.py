@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from goco_mpi.cli import experiment_commands
 from goco_mpi.data.tasks import notify
-from goco_mpi.errors import RunError, advice_for, check_range
+from goco_mpi.errors import InputError, RunError, advice_for, check_range
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -73,11 +73,18 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _check_data(job: SimulationJob, checkpoints: Sequence[CompleteCheckpoint]) -> None:
-    """Raise an InputError if a finished simulation was made with other data."""
+    """Raise an InputError if a finished simulation was made with other data. These may have been deleted."""
+    from goco_mpi.config.data_source import NO_PATHS
+    from goco_mpi.data.readers.formats import find_files
     from goco_mpi.record.data_identity import identity_in
     from goco_mpi.simulate.checkpoint.same_data import check_same_data, identity_of
     from goco_mpi.simulate.simulated_rounds import Simulation
 
+    if job.config.data.source not in NO_PATHS:
+        try:
+            find_files(job.config.data)
+        except InputError:
+            return
     if checkpoints and (before := identity_in(checkpoints[0].document)) is not None:
         check_same_data(job.config, before, identity_of(job.config, Simulation(job.config, job.n_ranks).problem))
 

@@ -250,7 +250,9 @@ def _state_of(arrays: dict[str, NDArray[Any]]) -> Any:
         from goco_mpi.upgrade import checkpoints
 
         return checkpoints.of_fit(text, arrays)
-    return restore(text, arrays) if arrays["version"] == goco_mpi.__version__ else portable_part(text, arrays)
+    if arrays["version"] == goco_mpi.__version__:
+        return restore(text, arrays)
+    return portable_part(text, arrays) | {"states": None}  # these are private even if they have no objects
 
 
 def _unusable(out: Path, error: OSError) -> ArgumentError:

@@ -1,6 +1,7 @@
 """Observers that keep in memory what the record of a run needs: parameters and costs, events, times."""
 
 import math
+import operator
 from collections.abc import Iterator, Sequence
 
 import numpy as np
@@ -62,6 +63,7 @@ class Snapshots(Observer):
         self.first_round = 0
         self.earlier_losses: dict[int, float] = {}
         self._earlier: Sequence[Snapshot] = ()
+        self._lost_cost = CumulativeCost(0, 0)
 
     def resume(self, earlier: Sequence[Snapshot], first_round: int) -> None:
         """Take the snapshots of a crashed job, before `start`. Without them, the history begins in ``first_round``."""
@@ -70,8 +72,11 @@ class Snapshots(Observer):
     def start(self, rank: Rounds) -> None:
         """Take the first snapshot, unless those of a crashed job reach this round."""
         earlier, self._earlier = [one for one in self._earlier if one.round <= rank.round], ()
+        if earlier:  # the counts of a rank begin at 0 if the checkpoint lacks its file
+            last = earlier[-1].bytes_sent, earlier[-1].shard_gradients
+            self._lost_cost = CumulativeCost(*np.maximum(np.subtract(last, rank.cost()), 0).tolist())
         if earlier and earlier[-1].round + earlier[-1].every > rank.round:
-            self.first_round = earlier[0].round
+            self.first_round, self._skipped = earlier[0].round, rank.round  # the interval may have changed
             self._restore(earlier)
         else:
             self.first_round = max(self.first_round, rank.round)
@@ -141,7 +146,7 @@ class Snapshots(Observer):
         self.rounds.append(round_)
         self.times_s.append(time_s)
         self.params.append(copied(rank.result) if with_params else np.empty(0))
-        self.costs.append(rank.cost())
+        self.costs.append(CumulativeCost(*map(operator.add, rank.cost(), self._lost_cost, strict=True)))
         self.attendances.append(rank.attendance)
         self.errors[round_] = -rank.merit()[1]
 

@@ -3,7 +3,8 @@
 The rows of the history are only evaluated after the rounds. Until they are recorded, each rank has a file
 ``DIR.checkpoints/rank00003.snapshots``. A checkpoint appends the new snapshots to it, and so does not grow with them.
 
-Each entry is a `Snapshot` in MessagePack, after its length and its checksum. A reader ignores a damaged end.
+After a line that names the format, each entry is a `Snapshot` in MessagePack, behind its length and its checksum. A
+reader ignores a damaged end.
 """
 
 import contextlib
@@ -20,6 +21,7 @@ import msgspec
 from goco_mpi.record.atomic_files import atomic_file, is_plain_file, is_temporary
 
 _NAMES = r"rank[0-9]{5,}\.snapshots"
+_MARK = b"goco_mpi snapshots 1\n"
 _PREFIX = struct.Struct("<QI")
 
 
@@ -60,7 +62,7 @@ class SnapshotFile:
         found: list[Snapshot] = []
         with contextlib.suppress(OSError, msgspec.DecodeError), self._path.open("rb") as file:
             entries = _entries(file)
-            if msgspec.msgpack.decode(next(entries, b"")) == self._run:
+            if file.read(len(_MARK)) == _MARK and msgspec.msgpack.decode(next(entries, b"")) == self._run:
                 for entry in entries:
                     snapshot = msgspec.msgpack.decode(entry, type=Snapshot)
                     if found and snapshot.round <= found[-1].round:  # a rank of a killed job has appended it
@@ -76,12 +78,14 @@ class SnapshotFile:
         can_append = 0 < n_written < len(rounds) and rounds[:n_written] == self._rounds
         self._rounds = []
         with contextlib.suppress(OSError):  # the checkpoint reports a failed disk
-            if can_append and is_plain_file(self._path):
+            is_own = _is_own(self._path)
+            if can_append and is_own:
                 with self._path.open("ab") as file:
                     _write_entries(file, snapshots[n_written:])
-            else:
+            elif is_own or not os.path.lexists(self._path):
                 self._path.parent.mkdir(parents=True, exist_ok=True)
                 with atomic_file(self._path, durable=False) as file:
+                    file.write(_MARK)
                     _write_entries(file, [self._run, *snapshots])
             self._rounds = rounds
 
@@ -95,14 +99,24 @@ def remove_snapshots(directory: Path) -> None:
     """Delete the files of all ranks, and the temporary ones of killed ranks."""
     with contextlib.suppress(OSError):
         for path in directory.iterdir():
-            if re.fullmatch(_NAMES, path.name) or is_temporary(path, _NAMES):
+            if re.fullmatch(_NAMES, path.name):
                 _remove(path)
+            elif is_temporary(path, _NAMES):
+                path.unlink(missing_ok=True)
 
 
 def _remove(path: Path) -> None:
     with contextlib.suppress(OSError):
-        if is_plain_file(path):
+        if _is_own(path):
             path.unlink()
+
+
+def _is_own(path: Path) -> bool:
+    """Return whether a file begins as one of goco does. A crash may have left it empty."""
+    if not is_plain_file(path):
+        return False
+    with path.open("rb") as file:
+        return _MARK.startswith(file.read(len(_MARK)))
 
 
 def _write_entries(file: BinaryIO, values: Sequence[object]) -> None:

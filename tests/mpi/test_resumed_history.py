@@ -119,6 +119,36 @@ def test_other_ranks_replace_damaged_snapshots(jobs, kind, part):
     assert [row["loss"] for row in found.history] == pytest.approx([row["loss"] for row in whole.history], rel=1e-9)
 
 
+def assert_true_rows(jobs, found):
+    true = {row["round"]: row for row in jobs.run(12, out=jobs.out.with_name("whole")).history}
+    for name in ("loss", "bytes_sent"):
+        expected = [true[round_][name] for round_ in rounds_of(found)]
+        assert [row[name] for row in found.history] == pytest.approx(expected, rel=1e-9)
+
+
+def test_another_interval_gives_no_row_before_the_checkpoint(jobs):
+    jobs.crash(7, record={"every": 4})
+    found = jobs.run(12, record={"every": 5})
+    assert rounds_of(found) == [0, 4, 10, 12]
+    assert_true_rows(jobs, found)
+
+
+def test_a_rank_without_snapshots_adds_no_row(jobs):
+    jobs.crash(7, record={"every": 4})
+    jobs.cut_snapshots(slice(1), 0.9)
+    found = jobs.run(12, record={"every": 4})
+    assert rounds_of(found) == [0, 4, 8, 12]
+    assert_true_rows(jobs, found)
+
+
+def test_costs_count_on_if_the_checkpoint_lacks_a_rank(jobs):
+    jobs.crash(8, kind="goco")
+    jobs.on_root(lambda: [one.unlink() for one in checkpoint_files.directory_of(jobs.out).glob("*/rank00001.npz")])
+    found = jobs.run(12, "goco")
+    for name in ("bytes_sent", "shard_gradients"):
+        assert [row[name] for row in found.history] == sorted(row[name] for row in found.history)
+
+
 def test_a_rank_without_snapshots_adds_no_later_parameters(jobs):
     whole = jobs.run(12, "goco", out=jobs.out.with_name("whole"))
     jobs.crash(8, kind="goco")

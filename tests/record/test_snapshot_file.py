@@ -64,6 +64,17 @@ def test_a_file_that_was_given_up_stays_away(tmp_path):
     assert not any(tmp_path.iterdir())
 
 
+def test_a_foreign_file_with_the_same_name_stays(tmp_path):
+    path = tmp_path / "rank00003.snapshots"
+    path.write_text("mine")
+    file = SnapshotFile(tmp_path, 3, "first")
+    file.write(snapshots(0))
+    file.write(snapshots(0, 1))
+    file.give_up()
+    checkpoint_files.remove_all(tmp_path)
+    assert path.read_text() == "mine"
+
+
 def test_snapshots_go_with_the_checkpoints_and_foreign_files_stay(tmp_path):
     SnapshotFile(tmp_path, 3, "first").write(snapshots(0))
     (tmp_path / "mine.snapshots").write_text("mine")

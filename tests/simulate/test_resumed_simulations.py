@@ -342,6 +342,12 @@ def test_a_finished_simulation_is_not_changed(capsys):
     assert stored() == before and "is finished" in capsys.readouterr().err
 
 
+def test_a_finished_simulation_needs_no_data():
+    assert simulate(GOCO) == 0
+    Path("t.csv").unlink()
+    assert simulate(GOCO, "--resume") == 0
+
+
 def test_force_begins_again_and_keeps_foreign_files(shown):
     assert simulate(GOCO) == 0
     mine = checkpoints()[0] / "notes.txt"

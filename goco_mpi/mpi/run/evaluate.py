@@ -113,7 +113,10 @@ def _align(
     of_ranks = [(own, times_s) for own, times_s, *_ in gathered]
     first_rounds = [min(first_round, own[-1]) for own, *_, first_round, _ in gathered]
     first_round = min(first_rounds)
-    rounds = sorted({round_ for own, _ in of_ranks for round_ in own if round_ >= first_round})
+    # The round in which a rank without the earlier snapshots has begun is no row: the others lack that snapshot.
+    of_rows = (own[1:] if first > first_round else own for (own, _), first in zip(of_ranks, first_rounds, strict=True))
+    rounds = sorted({round_ for own in of_rows for round_ in own if round_ >= first_round})
+    places = {round_: row for row, round_ in enumerate(rounds)}
     has_begun = np.less_equal.outer([own[0] for own, _ in of_ranks], rounds)
 
     def newest_of(own: Sequence[int]) -> NDArray[np.intp]:
@@ -126,12 +129,12 @@ def _align(
     median_times = (reached_s[(n_begun - 1) // 2, rows] + reached_s[n_begun // 2, rows]) / 2.0
     counted = np.full((size, len(rounds)), False) if equal else has_begun.copy()
     for place, (own, _) in enumerate(of_ranks):
-        counted[place, np.searchsorted(rounds, [round_ for round_ in own if round_ >= first_round])] = True
+        counted[place, [places[round_] for round_ in own if round_ in places]] = True
     errors = np.array([[own.get(round_, np.inf) for round_ in rounds] for *_, own in gathered])
     counted &= ~(errors > np.where(counted, errors, np.inf).min(axis=0))
     if not equal:
-        of_rows = [attendances[newest_of(own)] for own, _, _, attendances, *_ in gathered]
-        for row, (column, begun) in enumerate(zip(np.stack(of_rows, axis=1), has_begun.T, strict=True)):
+        ages = [attendances[newest_of(own)] for own, _, _, attendances, *_ in gathered]
+        for row, (column, begun) in enumerate(zip(np.stack(ages, axis=1), has_begun.T, strict=True)):
             counted[begun, row] = attendance.counted([attendance.Attendance(*one) for one in column[begun].tolist()])
     first_rank = first_rounds.index(first_round) if max(first_rounds) > first_round else None
     return rounds, median_times, newest_of(snapshots.rounds), counted, first_rank

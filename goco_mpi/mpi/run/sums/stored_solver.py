@@ -24,7 +24,9 @@ def read_solver(
             "A new run with --warm-start would use all"
         )
     common = on_time.broadcast(max(stored.values(), key=solver_round, default={}), found[readable.newest].reader)
-    own = stored.get(session.rank) or _older_part(point, session.rank, like) or without_counts(common)
+    if (own := stored.get(session.rank)) is None:
+        own = _older_part(point, session.rank, like) or without_counts(common)
+        own["counts"].wall_s = common["counts"].wall_s
     own = own | {name: common[name] for name in ("round", "params", "state", "solver")}
     return readable.resumed_in([common["round"]] * session.size), own
 
