@@ -271,8 +271,8 @@ def _check_start(run: RunRecord) -> None:
         raise InputError(f"{error}.") from None
     if not is_of_this_version(header):
         raise InputError(
-            f"{str(run.path)!r} was resumed from a checkpoint of another version of goco, and cannot be replayed. "
-            "Reports and predictions work."
+            f"{str(run.path)!r} was resumed from a checkpoint of another version of goco. If that version has also "
+            "finished it, replay it with that one. Reports and predictions work."
         )
 
 

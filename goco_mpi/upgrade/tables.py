@@ -106,9 +106,17 @@ def notice_of_given(tables: Mapping[str, Any]) -> str | None:
     return f"data.{_KEY} is ignored. A resumed run or fit keeps its columns without this key. Leave it out."
 
 
+def sweep_member(tables: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the tables of a sweep's member. It keeps old rules, so that it can be compared with the stored members."""
+    if (rules := _given_rules(tables)) not in range(7):
+        return dict(tables)
+    return {**tables, "data": _without_key(tables["data"]) | {"reader_options": _options(rules)}}
+
+
 def in_checksum(tables: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any] | None:
-    """Return the tables of a sweep's member as 0.6.0 had them in its checksum, if the ``given`` ones name old rules."""
-    if (rules := _given_rules(given)) not in range(7):
-        return None
-    keys = {key: value for key, value in tables["data"].items() if (key, value) != ("quotes", "unchecked")}
-    return {**tables, "data": keys | {"quotes": keys.get("quotes", True), _KEY: rules}}
+    """Return the tables of a sweep's member as 0.6.0 had them in its checksum, if the ``given`` ones mean old rules."""
+    keys = {key: value for key, value in tables["data"].items() if key != "reader_options"}
+    rules = _given_rules(given)
+    if keys["quotes"] == "unchecked":
+        keys["quotes"], rules = True, 6
+    return {**tables, "data": keys | {_KEY: rules}} if rules in range(7) else None

@@ -55,7 +55,7 @@ def test_a_run_of_an_own_model_keeps_its_state_and_score():
     report = " ".join(goco("report", "own").split())
     assert "absolute error" in report
     assert "with the loss of 100 rows" in report
-    check_replay(*REPLAY[1:])
+    assert check_replay(*REPLAY[1:])
 
 
 def test_the_checksum_of_an_own_model_notices_an_edit(capsys):

@@ -94,7 +94,7 @@ def test_a_stored_run_predicts_and_scores_the_same(
 def test_a_stored_run_is_reported_and_replayed_or_refused(release: Release, run: str) -> None:
     assert re.split("[_-]", run)[0] in goco("report", run)
     has_replayed = check_replay(run)
-    assert release is WITH_OWN_MODELS or not has_replayed
+    assert has_replayed == (release is WITH_OWN_MODELS and not release.result_of(run)["resumed_from"])
 
 
 @of_all_releases
@@ -232,7 +232,7 @@ class TestOnThreeRanks:
         if rank == 0:
             assert resumed_in(out) > 0
             assert_same_model(release, out, run)
-            check_replay(out)
+            assert not check_replay(out)
 
     @of_all_releases
     def test_a_finished_run_is_not_run_again(self, release: Release, rank: int) -> None:

@@ -40,7 +40,7 @@ def test_an_old_checkpoint_resumes_to_its_model(checkpoint, rank):
     if rank == 0:
         assert resumed_in(checkpoint) > 0
         assert_same_model(FIRST, checkpoint, run)
-        check_replay(checkpoint)
+        assert not check_replay(checkpoint)
 
 
 def test_an_old_run_that_ended_early_gets_more_rounds():

@@ -38,4 +38,4 @@ def test_stored_runs_open(archive: str, tmp_path: Path, monkeypatch: pytest.Monk
         monkeypatch.chdir(run.parent)
         assert run.name.replace("_", " ") in goco("report", run.name)
         assert np.linalg.norm(load_model(run).coef_) == pytest.approx(norm, rel=1e-8)
-        check_replay(run)
+        assert check_replay(run) == (archive == "solver-6")

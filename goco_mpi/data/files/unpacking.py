@@ -49,7 +49,12 @@ def _unpacked(file: InputFile, size: int) -> Chunks:
     if compression == "gzip":
         yield from _gunzipped(file, size)
         return
-    stream = importlib.import_module(f"compression.{compression}").open(file) if compression else file
+    if compression == "zstd":  # a Python that a site has built may lack compression.zstd
+        import pyarrow as pa
+
+        stream = pa.CompressedInputStream(file, compression)
+    else:
+        stream = importlib.import_module(compression).open(file) if compression else file
     with stream:
         while chunk := stream.read(size):
             yield position, chunk

@@ -139,7 +139,7 @@ def _announce_alarm(seconds: float) -> None:
     text = f"goco: SIGALRM ends this rank, as its exit takes {seconds:g} s. Raise {VARIABLE} if that is expected."
     timer = threading.Timer(min(seconds - 1.0, threading.TIMEOUT_MAX), _print, [text])
     timer.daemon = True
-    with contextlib.suppress(RuntimeError):  # Python 3.12 starts no thread at its exit
+    with contextlib.suppress(RuntimeError):  # Python may start no thread at its exit
         timer.start()
 
 

@@ -33,7 +33,6 @@ from goco_mpi.config.penalty_search import with_one_fit
 from goco_mpi.config.reading import (
     change_keys,
     flat,
-    notify_of_old_keys,
     options_class,
     parse_config,
     put,
@@ -47,6 +46,7 @@ from goco_mpi.config.size_limits import MAX_MEMBERS, check_ranks, check_shard_li
 from goco_mpi.core.methods import is_outside_method, method_class, method_kinds
 from goco_mpi.errors import InputError, check_one_of, check_range
 from goco_mpi.simulate.sweeps.sweep_identity import identities
+from goco_mpi.upgrade.tables import sweep_member
 
 MODES = ("simulate", "mpi", "time")
 KEYS = ("base", "ranks", "mode", "scaling", "variant", "grid")
@@ -209,7 +209,6 @@ def _base(base: Any, directory: Path) -> dict[str, Any]:
         tables = base
     else:
         raise InputError(f"base must be the name of an experiment file, or its tables. Got {base!r}.")
-    notify_of_old_keys(tables)
     refuse_unknown_keys(tables, [options_class(tables)])
     return tables
 
@@ -252,7 +251,6 @@ def _check_known(settings: dict[str, Any], where: str, base: dict[str, Any]) -> 
             put(tables, key, value, where)
     named = [str(given.get("method.kind")) for given in (settings, flat(base))]
     outside = filter(is_outside_method, named)
-    notify_of_old_keys(tables)
     refuse_unknown_keys(tables, [method_class(kind).options for kind in (*method_kinds(), *outside)])
 
 
@@ -272,7 +270,7 @@ def _member(
         resolve_paths(raw, directory)
         if scaling:
             change_keys(raw, scaled(parse_config(raw), scaling, workers, is_simulated=mode == "time"))
-        config = with_one_fit(with_checksum(parse_config(raw)))  # members are compared by their training loss
+        config = with_one_fit(with_checksum(parse_config(sweep_member(raw))))  # members are compared by their loss
     except InputError as error:
         return Member(variant, settings, workers, None, str(error), "")
     identity, *earlier = identities(config, workers, mode, raw)

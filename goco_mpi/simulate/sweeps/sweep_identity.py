@@ -53,7 +53,9 @@ def identities(config: RunConfig, n_ranks: int, mode: str, given: Mapping[str, A
     tables of the member as the sweep file has them.
     """
     tables = to_dict(with_rates(config, has_time=False))
-    del tables["check"], tables["data"]["reader_options"]
+    del tables["check"]
+    if not config.data.reader_options:
+        del tables["data"]["reader_options"]
     earlier = in_checksum(copy.deepcopy(tables), given or {})
     return [name for one in filter(None, (tables, earlier)) for name in _checksums(one, config, n_ranks, mode)]
 

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from goco_mpi.config.reading import read_toml, recorded_config
-from goco_mpi.config.schema import RunConfig, to_dict
+from goco_mpi.config.schema import RunConfig, replace, to_dict
 from goco_mpi.config.toml_text import inline
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.record.output_file import FileKind
@@ -71,8 +71,9 @@ def _experiment_kind(member: Member) -> FileKind:
             return True
         with contextlib.suppress(InputError, TypeError, AttributeError):  # foreign content may have any form
             tables = read_toml(Path(file.name), "experiment")  # an earlier release may have written other keys
-            is_unedited = text == _as_toml(tables).encode()
-            return is_unedited and member.identity in identities(recorded_config(tables), member.workers, "mpi")
+            is_unedited, config = text == _as_toml(tables).encode(), recorded_config(tables)
+            config = replace(config, data=replace(config.data, reader_options=member.config.data.reader_options))
+            return is_unedited and member.identity in identities(config, member.workers, "mpi", tables)
         return False
 
     return FileKind("experiment file of a sweep", "--out", is_own)
