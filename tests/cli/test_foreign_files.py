@@ -225,7 +225,9 @@ def test_no_file_of_the_replaced_run_stays(record):
         file.write_text(json.dumps(run)[: 99 if record == "damaged" else None])
     for out in ("out", "new"):
         goco(f"simulate e.toml --ranks 2 --out {out} --force --quiet")
-    assert names_in("out") == names_in("new") and not Path("out.checkpoints").exists()
+    assert names_in("out") == names_in("new")
+    documents = [json.loads((one / "complete.json").read_text()) for one in Path("out.checkpoints").iterdir()]
+    assert ["simulation" in one["metadata"] for one in documents] == [True, True]
 
 
 def test_the_working_directory_may_be_the_run_directory(tmp_path, monkeypatch):
