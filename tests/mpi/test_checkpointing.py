@@ -277,7 +277,7 @@ def parse_config_with(config: RunConfig, **tables: Any) -> RunConfig:
 
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("limit", [None, 0.05])
-def test_by_default_only_a_stopped_run_has_a_checkpoint(session: Session, limit: float | None) -> None:
+def test_by_default_a_short_run_has_one_checkpoint(session: Session, limit: float | None) -> None:
     stop = {} if limit is None else {"time_limit_s": limit}
     config = real(session.size, rounds=5 if limit is None else 100_000, stop=stop)
     config = parse_config_with(config, checkpoint={})
@@ -285,10 +285,8 @@ def test_by_default_only_a_stopped_run_has_a_checkpoint(session: Session, limit:
         run_with_checkpoints(session, directory / "run", config)
         session.barrier()
         kept = checkpoint_files.complete_checkpoints(checkpoint_files.directory_of(directory / "run"))
-        if limit is None:
-            assert not checkpoint_files.directory_of(directory / "run").exists()
-        else:
-            assert len(kept) == 1
+        assert len(kept) == 1
+        if limit is not None:
             resumed = run_with_checkpoints(session, directory / "run", config, resume=True)
             if resumed is not None:
                 assert resumed.resumed_from is not None

@@ -184,10 +184,10 @@ def test_ranks_that_wait_at_the_end_save_their_state(folder, kind, error):
 
 @pytest.mark.parametrize("until", [6, np.inf])
 @pytest.mark.parametrize("kind", ["lbfgs", "goco_exact"])
-def test_exact_methods_save_now_and_leave_nothing_later(folder, kind, until):
+def test_exact_methods_save_now_and_resume(folder, kind, until):
     tables = {**SUMS, "method": {"kind": kind}}
     whole = train(tables, out=folder / "run", observers=[Freeze(folder, 0, 2, until, saves=True)])
-    assert not directory_of(folder / "run").exists()
+    assert directory_of(folder / "run").exists() == (kind == "goco_exact")  # only lbfgs needs none at its end
     assert rounds_in(folder / "killed")[0] >= min(until, whole.history[-1]["round"] - 2)
     resumed = train(tables, out=folder / "killed", resume=True)
     assert resumed.success
