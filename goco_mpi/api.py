@@ -65,7 +65,8 @@ def train(
     Parameters
     ----------
     config : RunConfig, mapping or path
-        The experiment: the result of `read_config` or `parse_config`, its tables, or its TOML file.
+        The experiment: the result of `read_config` or `parse_config`, its tables, or its TOML file. The run decides
+        the keys that it leaves open, and prints these decisions.
     overrides : sequence of str
         Changes to an experiment file, such as ``"method.kind=dgd"``.
     comm : MPI.Intracomm, optional
@@ -107,15 +108,14 @@ def train(
 
     Examples
     --------
-    >>> result = train({"rounds": 50, "topology": {"kind": "ring"}})
-    >>> result.success, result.nit
-    (True, 50)
+    >>> train({"data": {"source": "breast_cancer"}}).success
+    True
     """
     began_s = time.perf_counter()
     with _run_session(comm, ranks, ends_process, out, resume) as (session, signals):
         from goco_mpi.config.notices import graph_notices
         from goco_mpi.mpi.membership.own_signs import own
-        from goco_mpi.mpi.run.checkpoint.job_experiment import experiment_of_job
+        from goco_mpi.mpi.run.checkpoint.job_experiment import decisions_of_job, experiment_of_job
         from goco_mpi.mpi.run.run_files import RunDirectory
         from goco_mpi.mpi.run.setup import Control
         from goco_mpi.mpi.run.training import train_experiment
@@ -123,23 +123,26 @@ def train(
         from goco_mpi.protocol.observer import CallAfterRound
 
         memory = session.size * session.rank_memory()
+        resumed = Path(out) if out is not None and resume else None
 
-        def prepare() -> "tuple[RunConfig, bool]":
-            given = _resolve(config, overrides, verbose)
-            resumed = Path(out) if out is not None and resume else None
-            resolved = experiment_of_job(given, session.hosts, memory, resumed, verbose)
-            _check_out_given(resolved, out, resume)
+        def read() -> "RunConfig":
+            given = _read(config, overrides, verbose)
+            _check_out_given(given, out, resume)
+            return given
+
+        def complete() -> "RunConfig":
+            found = experiment_of_job(decisions.config, session.hosts, memory, resumed, verbose)
             table = config.get("topology") if isinstance(config, Mapping) else None
-            for notice in graph_notices(resolved, session.size, table) if verbose or not ends_process else ():
+            notices = decisions.notices + graph_notices(found, session.size, table)
+            for notice in notices if verbose or not ends_process else ():
                 print(f"goco: {notice}", file=sys.stderr, flush=True)
-            return resolved, given.stop.has_shutdown_s
+            return found
 
         # One rank reads the experiment, as other nodes may not have access to the file.
-        resolved, has_shutdown_s = session.from_root(prepare)
+        decisions = decisions_of_job(session, read, resumed)
+        resolved = session.from_root(complete)
         own.use_files(resolved.data.source, out)
-        requests = _obey_limits(
-            session, resolved, has_shutdown_s, signals, None if out is None else stop_file(Path(out))
-        )
+        requests = _obey_limits(session, resolved, signals, None if out is None else stop_file(Path(out)))
         warm = None if warm_start is None else Path(warm_start)
         observers = [*observers, *([] if callback is None else [CallAfterRound(callback)])]
         if out is None:
@@ -240,7 +243,7 @@ def minimize(
         config, start = session.on_all_ranks(
             lambda: _check_arguments(objective, x0, shards, placement, topology, tables)
         )
-        requests = _obey_limits(session, config, config.stop.has_shutdown_s, signals, None)
+        requests = _obey_limits(session, config, signals, None)
         notices = records_without_effect(config.record) + graph_notices(config, session.size, topology)
         for notice in notices if session.root else ():
             print(f"goco: {notice}", file=sys.stderr, flush=True)
@@ -284,7 +287,7 @@ def _run_session(
 
 
 def _obey_limits(
-    session: "Session", config: "RunConfig", has_shutdown_s: bool, signals: "StopSignals", stop_file: Path | None
+    session: "Session", config: "RunConfig", signals: "StopSignals", stop_file: Path | None
 ) -> "StopRequests":
     """Let all waits of a run follow ``[stop]``; return the requests."""
     from goco_mpi.mpi.membership import exit_hooks
@@ -295,8 +298,7 @@ def _obey_limits(
 
     presence, stop = session.members.presence, config.stop
     requests = StopRequests(session.rank, session.size, signals, stop_file, stop.margin_s)
-    shutdown_s = stop.shutdown_s if has_shutdown_s else None
-    limits = of_run(limit_of_environment(), answers.are_possible, shutdown_s, stop.sum_wait_s)
+    limits = of_run(limit_of_environment(), answers.are_possible, stop.shutdown_s, stop.sum_wait_s)
     presence.meets_at_exit = exit_hooks.is_command()
     if not exit_hooks.is_command():  # the program goes on after the run
         del limits[Phase.EXIT]
@@ -323,11 +325,11 @@ def _check_arguments(
             raise InputError(f"minimize takes no table {name!r}. Use objective and shards instead.")
     if not (hasattr(shards, "__len__") and hasattr(shards, "__getitem__")):
         raise InputError(f"shards must be a sequence, such as a list. Got a {type(shards).__name__}.")
-    raw = {**tables, "data": {"shards": len(shards)}, "model": {"refit": False}}
+    raw = {**tables, "data": {"shards": len(shards)}, "model": {"refit": False, "search": False}}
     for name, value in (("placement", placement), ("topology", topology)):
         if value is not None:
             raw[name] = _table(name, value)
-    resolved = _resolve(raw)
+    resolved = _read(raw)
     if resolved.checkpoint.every is not None or resolved.checkpoint.every_s is not None:
         raise InputError(
             "Checkpoints need a run directory, which minimize lacks. Leave out [checkpoint], or use "
@@ -336,7 +338,7 @@ def _check_arguments(
     return resolved, start
 
 
-def _resolve(
+def _read(
     config: "RunConfig | Mapping[str, Any] | str | Path", overrides: Sequence[str] = (), verbose: bool = False
 ) -> "RunConfig":
     from goco_mpi.config.own_model_keys import with_checksum

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from goco_mpi.data.source import Source
 
 MIB = 2**20
-SLOW_BYTES = 1 << 30
-"""Size of files from which a sample is advised."""
 MIN_GROWTH = 1.1
 """Ratio from which the memory without slow ranks is worth naming."""
 FAILURE_RATE = 0.01
@@ -36,13 +34,13 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.config.layout import lay_out
     from goco_mpi.config.notices import notices
     from goco_mpi.config.reading import default_method_of, read_config
+    from goco_mpi.data.decisions import decided
 
     check_ranks("--ranks", options.ranks)
     launcher.limit_threads(launcher.inspect())
-    given = read_config(options.experiment, options.set)
+    given = decided(read_config(options.experiment, options.set))
     layout = lay_out(given, options.ranks)
-    reads_all = options.all_rows or not given.check.sample
-    facts = _of_own_model(layout, reads_all) if given.model.is_own else _of_built_in_model(layout, reads_all)
+    facts = _of_own_model(layout) if given.model.is_own else _of_built_in_model(layout, options.all_rows)
     config, chosen = facts.config, default_method_of(options.experiment, options.set)
     copies = int(layout.placement.replication.max())
     reason = f", as {default_copies(given, options.ranks)[1]}" if chooses_copies(given, options.ranks) else ""
@@ -72,14 +70,13 @@ class _Facts(NamedTuple):
     notice: str | None
 
 
-def _of_own_model(layout: Layout, all_rows: bool) -> _Facts:
+def _of_own_model(layout: Layout) -> _Facts:
     """Build the model, and call each of its methods."""
     from goco_mpi.data.own_model.model_size import MB, ModelSize
     from goco_mpi.data.own_model.own_problem import OwnProblem
 
     config, problem = layout.config, OwnProblem(layout.config)
-    if all_rows:
-        problem.model.try_all_rows()
+    problem.model.try_all_rows()
     size = ModelSize.of(layout, len(problem.start))
     _, n_test_rows = problem.model.score(problem.start, slice(None)) or (0, 0)
     of_model = {
@@ -153,8 +150,6 @@ def _examined(layout: Layout, sample: bool) -> tuple[RunSamples, Source, Extent,
 
     location = locate(layout.config.data)
     is_large = location.kind in PARSED and location.by_all
-    if is_large and location.shared_bytes > SLOW_BYTES and not layout.config.check.sample:
-        notify("all rows are checked. For an estimate from a few of them, add --set check.sample=true.")
     streams = [file.size for file in location.files if unpacked_bytes([file]) > file.size]
     n_streams = sum(file.size for file in location.files) / max(streams) if streams else math.inf
     try:

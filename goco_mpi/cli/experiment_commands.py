@@ -21,22 +21,12 @@ def run_directory_of(options: argparse.Namespace) -> Path:
 def first_lines(options: argparse.Namespace, n_ranks: int) -> list[str]:
     """Return the method that goco chose, and why, and facts about the experiment that may have been overlooked."""
     from goco_mpi.config.notices import notices, simulation_notices
-    from goco_mpi.config.reading import default_method_of, has_searched_l2, is_replaced_by_name, read_config
+    from goco_mpi.config.reading import default_method_of, read_config
 
     chosen = default_method_of(options.experiment, options.set)
     lines = [] if chosen is None else [f"method.kind = '{chosen[0]}', as {chosen[1]}."]
     config, is_real = read_config(options.experiment, options.set, quiet=True), options.command == "run"
-    if is_real and options.resume and config.model.search:
-        from goco_mpi.mpi.run.checkpoint.job_experiment import with_recorded_rules
-
-        config = with_recorded_rules(config, run_directory_of(options))
     lines += notices(config, n_ranks, is_real) + ([] if is_real else simulation_notices(config, options.time))
-    if is_real and is_replaced_by_name(options.experiment, options.set):
-        lines.append("model.search chooses no penalty, as the experiment has method.kind. Set model.search = true.")
-    if has_searched_l2(options.experiment, options.set):
-        lines.append(f"model.l2 = {config.model.l2:g}, as goco init has chosen. For no penalty, add --set model.l2=0.")
-    if config.searches and not is_real:
-        lines.append("model.search needs goco run. The simulation has the default of model.l2.")
     return [f"goco: {line}" for line in lines]
 
 

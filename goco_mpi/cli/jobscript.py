@@ -27,6 +27,7 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.cluster.batch_script.job import Job, job_name, parse_time
     from goco_mpi.cluster.batch_script.kubernetes import KUBERNETES, render_mpi_job
     from goco_mpi.cluster.batch_script.render import SCHEDULERS, render
+    from goco_mpi.config.data_source import check_source
     from goco_mpi.config.reading import read_config
     from goco_mpi.simulate.sweeps.sweep_directory import default_directory
     from goco_mpi.simulate.sweeps.sweep_file import read_sweep
@@ -42,6 +43,8 @@ def run(options: argparse.Namespace) -> int:
         configs = [member.config for member in sweep.members if member.config is not None]
     else:
         configs = [read_config(options.experiment, options.set)]
+        if not configs[0].model.is_own:
+            check_source(configs[0].data.source)
         (runs, notices), members = _runs(options, configs[0], str(run_directory_of(options))), 0
     job = Job(
         command=shlex.join(["goco", "jobscript", *options.words]),

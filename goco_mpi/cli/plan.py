@@ -10,6 +10,7 @@ def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
     from goco_mpi.config.reading import read_config
     from goco_mpi.config.schema import replace
+    from goco_mpi.data.decisions import decided
     from goco_mpi.record.run_directory import read_run
     from goco_mpi.report.plan_table import print_plan
     from goco_mpi.simulate.planning import advice
@@ -32,7 +33,7 @@ def run(options: argparse.Namespace) -> int:
         if options.ranks not in (None, n_workers):  # the run may have listed the node of each of its ranks
             config = replace(config, placement=replace(config.placement, nodes=()))
     else:
-        config, n_workers, cost = read_config(options.source, options.set), 8, None
+        config, n_workers, cost = decided(read_config(options.source, options.set), is_study=True), 8, None
     if options.ranks is not None:
         n_workers = options.ranks
     made = Planner(config, n_workers, cost, options.gap, progress).plan()

@@ -153,7 +153,6 @@ def _compare_sizes(options: argparse.Namespace) -> int:
 
 def _write_coefficients(options: argparse.Namespace) -> None:
     from goco_mpi.cli.prediction_files import Output
-    from goco_mpi.config.switches import FIRST_EDITION, EditionSwitches
     from goco_mpi.record.fit_directory import is_fit
     from goco_mpi.record.problems import approximation_text
     from goco_mpi.record.run_directory import read_run
@@ -162,19 +161,14 @@ def _write_coefficients(options: argparse.Namespace) -> None:
     (directory,) = options.runs
     found = coefficients.read(directory).relative_to(options.base)
     record = {} if is_fit(directory) else read_run(directory).run
-    config, result = record.get("config", {}), record.get("result", {})
-    has_gap_values = options.if_missing or EditionSwitches(config.get("edition", FIRST_EDITION)).lists_gap_values
-    columns = slice(None if has_gap_values else -1)  # programs may take the last column for the coefficient
-    output = Output(options.coefficients, found.titles[columns], options.raw, of_coefficients=True)
+    output = Output(options.coefficients, found.titles, options.raw, of_coefficients=True)
     output.check(options.force, [str(path) for path in directory.glob("*.csv")])
     with output.opened() as write:
         for part in found.parts():
-            write(output.rows(part[columns]))
+            write(output.rows(part))
     print(f"coefficients in {options.coefficients}")
-    for notice in filter(None, (*found.doubts, *found.notices, approximation_text(result))):
+    for notice in filter(None, (*found.doubts, *found.notices, approximation_text(record.get("result", {})))):
         notify(notice)
-    if not has_gap_values and any(name.endswith(" is missing") for name in found.names[~found.is_category]):
-        notify("this file lacks the means that fill gaps. To score rows with gaps, add --if-missing.")
 
 
 def _write_page(options: argparse.Namespace, is_fit: bool = False) -> None:

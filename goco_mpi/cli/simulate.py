@@ -21,21 +21,24 @@ def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
     from goco_mpi.cli.progress import Progress
     from goco_mpi.config.compatibility import with_rates
-    from goco_mpi.config.penalty_search import with_one_fit
     from goco_mpi.config.reading import read_config
+    from goco_mpi.data.decisions import decided
     from goco_mpi.record import run_directory
     from goco_mpi.record.claim import Claim
     from goco_mpi.record.problems import find_problem
+    from goco_mpi.record.resumed_experiment import with_recorded_decisions
     from goco_mpi.simulate.checkpoint import resume
     from goco_mpi.simulate.checkpoint.simulation_checkpoints import DirectoryCheckpoints
     from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
     check_range("--ranks", options.ranks, 1, 2**31)
     given = read_config(options.experiment, options.set, options.quiet)
-    config = with_rates(with_one_fit(given), options.time)
+    out = experiment_commands.run_directory_of(options)
+    if options.resume:
+        given = with_recorded_decisions(given, out, is_study=True)
+    config = with_rates(decided(given, is_study=True, quiet=options.quiet), options.time)
     if given.model.standard_errors:
         notify("a simulation computes no standard errors. For these, use goco run.")
-    out = experiment_commands.run_directory_of(options)
     environment: dict[str, Any] = {"simulated": True, "n_ranks": options.ranks}
     job = resume.SimulationJob(config, options.ranks, options.time)
     with Claim(out, "--out") as claim:

@@ -17,20 +17,20 @@ from goco_mpi.config.schema import (
     TopologyConfig,
     replace,
 )
-from goco_mpi.config.switches import FIRST_EDITION, EditionSwitches
 from goco_mpi.core import codes
 from goco_mpi.core.attendance import LONG_GAP
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.allreduce import AllreduceOptions
 from goco_mpi.core.methods.goco import Goco, GocoOptions, momentum_of
 from goco_mpi.core.methods.options import owner_of, schedule_keys
+from goco_mpi.core.table import AUTO
 from goco_mpi.errors import InputError, check_range
 from goco_mpi.pieces.piece_holders import default_n_pieces
 from goco_mpi.pieces.rank_hosts import node_layout
 
 ONE_COPY = PlacementConfig(kind="uncoded", replication=1)
 ROUNDS_IN_PLACE_OF_SECONDS = 10
-"""Rounds between the checkpoints of a method that cannot be saved by time, as ``goco init`` asks for any method."""
+"""Rounds between the checkpoints of a method that cannot be saved by time."""
 
 
 def resolve(config: RunConfig) -> RunConfig:
@@ -43,7 +43,8 @@ def resolve(config: RunConfig) -> RunConfig:
     """
     method, options = method_class(config.method.kind), config.method
     own_model_keys.check_keys(config, takes_random_gradients=not has_own_steps(config))
-    if config.model.standard_errors and (obstacles := standard_error_rules.of_keys(config)):
+    has_kind = config.model.kind != AUTO  # otherwise the check follows its decision
+    if config.model.standard_errors and has_kind and (obstacles := standard_error_rules.of_keys(config)):
         raise InputError(standard_error_rules.refusal(standard_error_rules.KEY, obstacles))
     _check_effects(config)
     if method.exchange == "central":
@@ -54,7 +55,7 @@ def resolve(config: RunConfig) -> RunConfig:
         config = replace(config, placement=replace(ONE_COPY, kind=kind))
     elif standby:
         config = replace(config, placement=replace(config.placement, kind=PlacementConfig().kind))
-    if method.in_step and config.checkpoint.every_s is not None and config.switches.saves_by_rounds_instead:
+    if method.in_step and config.checkpoint.every_s is not None:
         config = replace(config, checkpoint=CheckpointConfig(config.checkpoint.every or ROUNDS_IN_PLACE_OF_SECONDS))
     _check_data(config)
     _check_deadlines(config)
@@ -109,15 +110,15 @@ def _rates_depend_on_time(config: RunConfig) -> bool:
     return _default_rates(config, has_time=True) != _default_rates(config, has_time=False)
 
 
-def follows_nodes(kind: str, placement_kind: str, edition: int) -> bool:
+def follows_nodes(kind: str, placement_kind: str) -> bool:
     """Return whether the holders of the shards depend on the nodes, with this method and this placement."""
     is_free = method_class(kind).has_standby_holders or placement_kind == PlacementConfig().kind
-    return is_free and has_effect("placement.nodes", (), kind, edition)
+    return is_free and has_effect("placement.nodes", (), kind)
 
 
 def follows_hosts(config: RunConfig) -> bool:
     """Return `follows_nodes` of an experiment."""
-    return follows_nodes(config.method.kind, config.placement.kind, config.edition)
+    return follows_nodes(config.method.kind, config.placement.kind)
 
 
 def with_hosts(config: RunConfig, hosts: Sequence[str]) -> RunConfig:
@@ -167,7 +168,7 @@ SHARDS_PER_RANK = 2
 """Smallest number of shards for each rank by default."""
 
 
-def has_effect(name: str, value: Any, kind: str, edition: int = FIRST_EDITION) -> bool:
+def has_effect(name: str, value: Any, kind: str) -> bool:
     """Return whether a method uses a key of ``[topology]`` or ``[placement]``. It uses those of all other tables.
 
     Examples
@@ -182,7 +183,7 @@ def has_effect(name: str, value: Any, kind: str, edition: int = FIRST_EDITION) -
         if method.has_standby_holders:
             return name in ("placement.replication", *NODE_KEYS)
         if name in NODE_KEYS:
-            return method.coded and not method.exact and EditionSwitches(edition).spreads_coded_copies
+            return method.coded and not method.exact
         return method.coded or value == "in_order"
     return True
 
@@ -197,7 +198,7 @@ def _check_effects(config: RunConfig) -> None:
         for name in given.__struct_fields__:
             value = getattr(given, name)
             is_default = value in [getattr(one, name) for one in defaults]
-            if not (is_default or has_effect(f"{table}.{name}", value, kind, config.edition)):
+            if not (is_default or has_effect(f"{table}.{name}", value, kind)):
                 raise InputError(
                     f"{table}.{name} has no effect with method.kind = '{kind}'. Got {value!r}. Leave it out, or use "
                     "another method."
@@ -322,11 +323,6 @@ def _check_method(config: RunConfig) -> None:
         raise InputError(
             f"{kind} needs placement.kind = 'cyclic' or 'fractional_repetition', which have an exact code. Got "
             f"'{config.placement.kind}'. For any placement use method.kind = 'sgc'."
-        )
-    if method.in_step and config.checkpoint.every_s is not None:
-        raise InputError(
-            f"checkpoint.every_s does not go with {kind}, whose ranks must be saved in the same round. Got "
-            f"{config.checkpoint.every_s:g}. Use checkpoint.every, in rounds."
         )
     momentum = momentum_of(config.method)
     if momentum and method is not Goco:

@@ -3,6 +3,8 @@
 import glob
 import os
 
+from goco_mpi.errors import InputError
+
 BUNDLED = ("digits", "breast_cancer", "diabetes")
 GENERATED = ("synthetic_regression", "synthetic_classification", "synthetic_sparse")
 SYNTHETIC = ("synthetic", *GENERATED)
@@ -10,6 +12,15 @@ NO_PATHS = (*BUNDLED, *SYNTHETIC)
 """Names for ``data.source`` that are not paths."""
 NO_TARGET = "\0"
 """Stands in ``data.target`` when an estimator reads only features."""
+
+
+def check_source(source: str) -> None:
+    """Raise an `InputError` if an experiment names no data."""
+    if not source:
+        raise InputError(
+            'data.source is missing. Name your data, as in data = { source = "customers.csv", target = "left" }, or '
+            'example data such as "digits".'
+        )
 
 
 def matches(pattern: str) -> list[str]:

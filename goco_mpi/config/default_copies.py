@@ -2,7 +2,7 @@
 
 import math
 
-from goco_mpi.config.schema import PlacementConfig, RunConfig
+from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import method_class
 from goco_mpi.pieces import piece_holders
 
@@ -19,21 +19,21 @@ def default_copies(config: RunConfig, n_ranks: int, max_copies: float = math.inf
     Parameters
     ----------
     config : RunConfig
-        With edition 1, every rank counts as a node.
     n_ranks : int
     max_copies : float
         Number of copies of the whole data that fit into the memory of all ranks.
 
     Examples
     --------
+    >>> from goco_mpi.config.schema import PlacementConfig
     >>> default_copies(RunConfig(), 8)
     (2, 'one rank may be slow or stopped')
-    >>> default_copies(RunConfig(edition=2, placement=PlacementConfig(ranks_per_node=8)), 1024)
+    >>> default_copies(RunConfig(placement=PlacementConfig(ranks_per_node=8)), 1024)
     (3, 'several of 128 nodes may be slow or stopped at the same time')
     >>> default_copies(RunConfig(), 8, max_copies=1.9)
     (1, 'more copies do not fit into the memory of the nodes; all ranks wait for the slowest')
     """
-    section = config.placement if config.switches.knows_nodes else PlacementConfig()
+    section = config.placement
     per_node = section.ranks_per_node or 1
     wanted = piece_holders.default_copies(n_ranks, per_node, section.nodes)
     copies = max(1, int(min(wanted, max_copies)))

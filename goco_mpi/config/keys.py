@@ -9,7 +9,7 @@ import msgspec
 from goco_mpi.config.schema import MethodOptions, RunConfig
 from goco_mpi.core.table import AUTO, FINITE, Auto, Table
 
-RECORDED_KEYS = ("data.reader_options",)
+RECORDED_KEYS = ("data.reader_options", "decided")
 """Keys that only records have. The manual, completion and reports leave them out."""
 
 

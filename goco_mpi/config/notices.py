@@ -5,11 +5,9 @@ from collections.abc import Mapping
 import numpy as np
 
 from goco_mpi.config.keys import value_of
-from goco_mpi.config.penalty_search import LIMITS
 from goco_mpi.config.schema import RecordConfig, RunConfig
 from goco_mpi.config.store_manifest import is_store
 from goco_mpi.core.stragglers import Injection
-from goco_mpi.core.table import AUTO
 from goco_mpi.errors import ranks_text
 
 
@@ -29,9 +27,6 @@ def notices(config: RunConfig, n_ranks: int, is_real: bool = False) -> list[str]
         found.append(f"[inject] {' and '.join(effects)}. Remove the table for real training.")
     # A real run prints the notices about its graph in `train`.
     found += slowness_without_effect(config.inject) if is_real else graph_notices(config, n_ranks)
-    if config.model.search == AUTO:
-        way = "" if config.stop.target_loss is not None else " To search all the same, set model.search = true."
-        found.append(f"model.search chooses no penalty, as the experiment has one of {', '.join(LIMITS)}.{way}")
     if config.model.refit and config.method.kind != "lbfgs":
         found.append("model.refit needs method.kind = 'lbfgs'. This run does not fit the test rows.")
     copies = config.placement.replication or min(2, n_ranks)

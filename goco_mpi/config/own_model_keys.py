@@ -5,18 +5,17 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from goco_mpi.config.data_keys import DataConfig
+from goco_mpi.config.data_keys import WITHOUT_LOOK, DataConfig
 from goco_mpi.config.schema import ModelConfig, RunConfig, is_own_model, replace
 from goco_mpi.errors import InputError
 
-EDITION_OF_OWN_MODELS = 4
-"""Default edition of an experiment with a model of the user."""
 MAX_AGE = 2
 """Default of ``method.max_age`` for such a model. Its gradient cannot be interrupted, so the message of a slow rank
 grows old, and holds the others back. With a lower limit, short delays would keep the ranks from mixing."""
 USED_KEYS = "model.kind", "model.arguments", "model.checksum", "data.partition", "data.shards"
-FILLED_IN = "model.refit", "data.max_categories", "data.reader_options"
+FILLED_IN = "model.refit", "model.scaled_penalty", "data.max_categories", "data.reader_options"
 """Keys that are not refused for such a model, because the package may fill them in."""
+_MODEL, _DATA = ModelConfig(search=False), DataConfig(**WITHOUT_LOOK)
 
 
 def is_used(key: str) -> bool:
@@ -27,6 +26,14 @@ def is_used(key: str) -> bool:
 def has_own_model(tables: Mapping[str, Any]) -> bool:
     """Return whether the tables of an experiment, which need not be valid, name a model of the user."""
     return isinstance(model := tables.get("model"), Mapping) and is_own_model(model.get("kind"))
+
+
+def without_open_keys(config: RunConfig) -> RunConfig:
+    """Give a model of the user a value for each key that a run decides from the data of a built-in one."""
+    if not config.model.is_own:
+        return config
+    values = {f"data.{name}": value for name, value in WITHOUT_LOOK.items() if getattr(config.data, name) is None}
+    return config.with_keys(values | {"model.search": config.model.search is True})
 
 
 def check_keys(config: RunConfig, takes_random_gradients: bool) -> None:
@@ -55,12 +62,13 @@ def check_keys(config: RunConfig, takes_random_gradients: bool) -> None:
 
 
 def _unused_keys(config: RunConfig) -> Iterator[str]:
-    for table, given, usual in (("model", config.model, ModelConfig()), ("data", config.data, DataConfig())):
+    for table, given, usual in (("model", config.model, _MODEL), ("data", config.data, _DATA)):
         for name in usual.__struct_fields__:
             if (key := f"{table}.{name}") not in USED_KEYS + FILLED_IN and getattr(given, name) != getattr(usual, name):
                 yield key
     others = {
         "model.refit": config.model.refit,
+        "model.scaled_penalty": config.model.scaled_penalty,
         f"data.partition = {config.data.partition!r}": config.data.partition_column,
         "path.penalty": config.path.penalty,
         "method.preconditioned": config.method.preconditioned,

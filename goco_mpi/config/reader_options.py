@@ -1,4 +1,4 @@
-"""Options with which the reader of tables gives an unfinished run or fit the columns that it began with.
+"""Options with which the reader gives an unfinished run or fit the rows and columns that it began with.
 
 Only `goco_mpi.upgrade` sets them, and records store them by name. They are no keys for users, and new runs have none.
 """
@@ -43,3 +43,11 @@ class ReaderOption(enum.StrEnum):
     """The edges of bins are not rounded for float32, their number has no limit, and an empty bin has no stand-in."""
     UNCHECKED_QUOTES = enum.auto()
     """As ``data.quotes = "unchecked"``, for a source of any format."""
+    STRICT_FORMS = enum.auto()
+    """Only the columns in ``data.numbers`` and ``data.dates`` may have signs such as $, or times of several forms."""
+    EARLY_HASHES = enum.auto()
+    """The default of ``data.max_categories`` is 65,536."""
+    CSR_ROWS = enum.auto()
+    """A wide table is never kept as `CategoricalRows`, which have another checksum."""
+    ONE_SPAN = enum.auto()
+    """Test rows and ``iid`` shards are drawn from all rows at once, and their weights are added in one sum."""

@@ -25,8 +25,8 @@ from goco_mpi.config.default_method import EXACT, default_method
 from goco_mpi.config.given_weights import with_rate_of_schedule
 from goco_mpi.config.keys import RECORDED_KEYS, Key, allowed, keys_of, value_of
 from goco_mpi.config.matrix_input import with_matrix
-from goco_mpi.config.own_model_keys import EDITION_OF_OWN_MODELS, has_own_model, with_checksum, with_short_max_age
-from goco_mpi.config.penalty_search import PENALTIES, with_search
+from goco_mpi.config.own_model_keys import has_own_model, with_checksum, with_short_max_age, without_open_keys
+from goco_mpi.config.penalty_search import PENALTIES, without_needless_search
 from goco_mpi.config.schema import (
     NODE_KEYS,
     MethodOptions,
@@ -37,14 +37,13 @@ from goco_mpi.config.schema import (
 )
 from goco_mpi.config.size_limits import MAX_NESTING, check_nesting, check_shard_limit, too_deep
 from goco_mpi.config.store_manifest import is_store, read_manifest
-from goco_mpi.config.switches import FIRST_EDITION, EditionSwitches
 from goco_mpi.config.toml_text import parse_toml
 from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.core.methods.allreduce import AllreduceOptions
 from goco_mpi.core.methods.goco import GocoOptions
 from goco_mpi.core.table import AUTO, Table
 from goco_mpi.errors import InputError, shell_word
-from goco_mpi.upgrade.tables import given_experiment, notice_of_given, recorded_experiment
+from goco_mpi.upgrade.experiments import given_experiment, notices_of_given, recorded_experiment, with_searched_l2
 
 
 def read_config(path: str | Path, overrides: Sequence[str] = (), quiet: bool = False) -> RunConfig:
@@ -72,7 +71,7 @@ def read_config(path: str | Path, overrides: Sequence[str] = (), quiet: bool = F
         If the file is missing, empty or not TOML, a key is unknown, or a value is not allowed.
     """
     path = Path(path)
-    raw = read_toml(path, "experiment")
+    raw = read_tables(path, "experiment")
     if not raw and not overrides:  # perhaps goco init has failed
         raise InputError(f"The experiment file {str(path)!r} has no keys. goco init DATA writes one for your data.")
     dropped = change_keys(raw, dict(map(parse_override, overrides)), "--set ") if overrides else []
@@ -89,36 +88,20 @@ def read_config(path: str | Path, overrides: Sequence[str] = (), quiet: bool = F
 
 def notify_of_old_keys(raw: Mapping[str, Any]) -> None:
     """Print a line if `parse_config` drops or replaces a key of an earlier release in the tables of an experiment."""
-    if notice := notice_of_given(raw):
+    for notice in notices_of_given(raw):
         print(f"goco: {notice}", file=sys.stderr, flush=True)
 
 
 def default_method_of(path: str | Path, overrides: Sequence[str] = ()) -> tuple[str, str] | None:
     """Return the method of an experiment file and the reason for it; None if the file names a method."""
-    raw = _changed_tables(path, overrides)
+    raw = read_tables(Path(path), "experiment")
+    change_keys(raw, dict(map(parse_override, overrides)), "--set ")
     return None if "kind" in raw.get("method", {}) else default_method(raw)
 
 
-def is_replaced_by_name(path: str | Path, overrides: Sequence[str] = ()) -> bool:
-    """Return whether an experiment file would search for its penalty if it did not name the default method."""
-    raw = _changed_tables(path, overrides)
-    if parse_config(raw).searches or raw.get("method", {}).pop("kind", None) != EXACT:
-        return False
-    return _kind(raw) == EXACT and parse_config(raw).searches  # another default method could refuse the keys
-
-
-def has_searched_l2(path: str | Path, overrides: Sequence[str] = ()) -> bool:
-    """Return whether the penalty of an experiment file is the one that ``goco init`` has chosen."""
-    raw = _changed_tables(path, overrides)
-    searched = flat(raw).get("model.searched_l2")
-    return searched is not None and searched == parse_config(raw).model.l2
-
-
-def _changed_tables(path: str | Path, overrides: Sequence[str]) -> dict[str, Any]:
-    raw = read_toml(Path(path), "experiment")
-    change_keys(raw, dict(map(parse_override, overrides)), "--set ")
-    resolve_paths(raw, Path(path).parent)
-    return raw
+def read_tables(path: Path, what: str) -> dict[str, Any]:
+    """Read the tables of an experiment as `read_toml` does, ready for `change_keys`."""
+    return with_searched_l2(read_toml(path, what))
 
 
 def read_toml(path: Path, what: str) -> dict[str, Any]:
@@ -144,10 +127,8 @@ def _write_one(data: Path) -> str:
 
 
 def recorded_config(tables: Mapping[str, Any]) -> RunConfig:
-    """Return the experiment that a run or a checkpoint has stored, with the reading of its table and its path."""
-    if tables.get("path", {}).get("penalty"):
-        tables = {**tables, "path": {"rules": 1, **tables["path"]}}
-    return _parsed(recorded_experiment(tables))
+    """Return the experiment that a run or a checkpoint has stored, with the reading of its table."""
+    return _parsed(builtin(with_matrix(recorded_experiment(tables))))
 
 
 def recorded_keys(tables: Mapping[str, Any]) -> dict[str, Any]:
@@ -169,30 +150,25 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
     'uncoded'
     """
     check_nesting("The experiment", raw)
-    config = _parsed(given_experiment(raw))
+    raw = builtin(with_matrix(raw))
+    config = _parsed(given_experiment(_with_store(raw), _kind(raw)))
     check_shard_limit(config.data.n_shards)
     return config
 
 
 def _parsed(raw: dict[str, Any]) -> RunConfig:
     """Do `parse_config` without the limits on sizes, which earlier releases did not have."""
-    raw = builtin(with_matrix(raw))
     options = options_class(raw)
-    refuse_unknown_keys(raw, [options])
+    _refuse_unknown(raw, [RunConfig], "", [options])
     given = {"kind": _kind(raw), **raw.get("method", {})}
     given = {key: math.inf if value == "inf" else value for key, value in given.items()}  # as `to_dict` writes it
-    if given["kind"] == EXACT and EditionSwitches(_edition(raw)).stops_at_noise:
-        given.setdefault("tolerance", AUTO)
     method = _convert(given, options, "method.")
-    tables = {key: table for key, table in _with_store(raw).items() if key != "method"}
-    tables.setdefault("edition", _edition(raw))
+    tables = {key: table for key, table in raw.items() if key != "method"}
     if method_class(method.kind).has_standby_holders:  # its result does not depend on the partition
         tables["data"] = {"partition": "in_order", **tables.get("data", {})}
-    config = with_search(replace(_convert(tables, RunConfig), method=method), flat(raw))
+    config = without_open_keys(without_needless_search(replace(_convert(tables, RunConfig), method=method)))
     if "rounds" not in tables:
-        config = replace(config, rounds=config.default_rounds)
-    if config.switches.hashes_late and "max_categories" not in tables.get("data", {}):
-        config = replace(config, data=replace(config.data, max_categories="auto"))
+        config = replace(config, rounds=config.default_rounds, decided=tuple(sorted({*config.decided, "rounds"})))
     config = with_short_max_age(config, given)
     if "learning_rate_scale" not in given:
         config = with_rate_of_schedule(config)
@@ -235,7 +211,7 @@ def data_keys(overrides: Sequence[str], command: str, quiet: bool = False) -> di
         change_keys(raw, dict([parse_override(override)]), "--set ")
     if not quiet:
         notify_of_old_keys(raw)
-    return dict(given_experiment(raw)["data"])
+    return dict(given_experiment(raw, EXACT)["data"])
 
 
 def change_keys(raw: dict[str, Any], settings: Mapping[str, Any], where: str = "") -> list[str]:
@@ -274,25 +250,21 @@ def change_keys(raw: dict[str, Any], settings: Mapping[str, Any], where: str = "
             return False
         if name == "model.search":
             return any(key in settings for key in PENALTIES)
-        if name == "model.searched_l2":
-            return any(key in settings for key in (*PENALTIES, "model.kind"))
         if name == "model.l2" and settings.get("model.search"):
             return True
-        if name == "model.l2" and given[name] == given.get("model.searched_l2"):  # for the loss of one model
-            return "model.kind" in settings
         if name in NODE_KEYS and settings.keys() & {"method.kind", "placement.kind"} and not _follows_nodes(raw):
             return True
         if name.startswith("model.arguments."):
             return "model.kind" in settings and not has_own_model(raw)
         if name in ("model.guessed", "model.checksum"):
             return "model.kind" in settings
-        if name == "method.momentum" and _kind(raw) == "allreduce" and not _passes_momentum_on(raw, before):
-            return True
+        if name == "method.momentum" and _kind(raw) == "allreduce":  # that of other methods has another meaning
+            return before not in (AllreduceOptions, GocoOptions)
         if name == "method.tolerance" and given[name] == AUTO:
             return before is method_class(EXACT).options and _kind(raw) != EXACT
         if name not in known:
             return name in known_before
-        if "method.kind" in settings and not has_effect(name, given[name], _kind(raw), _edition(raw)):
+        if "method.kind" in settings and not has_effect(name, given[name], _kind(raw)):
             return True
         needed = known[name].needs_key
         return needed is not None and needed in settings and given[needed] not in known[name].needs_values
@@ -307,8 +279,8 @@ def change_keys(raw: dict[str, Any], settings: Mapping[str, Any], where: str = "
 def _with_store(raw: dict[str, Any]) -> dict[str, Any]:
     """Fill in the keys of ``[data]`` that a shard store has fixed."""
     data = raw.get("data", {})
-    source = data.get("source")
-    if not isinstance(source, str) or source in NO_PATHS or not is_store(source):
+    source = data.get("source") if isinstance(data, dict) else None
+    if not isinstance(source, str) or source in ("", *NO_PATHS) or not is_store(source):
         return raw
     manifest = read_manifest(source)
     return {**raw, "data": {"dtype": manifest.dtype, **manifest.cut, **data}}
@@ -380,21 +352,7 @@ def _kind(raw: dict[str, Any]) -> str:
 
 def _follows_nodes(raw: dict[str, Any]) -> bool:
     """Return whether the holders of the shards depend on the nodes, by the tables of an experiment."""
-    return follows_nodes(_kind(raw), flat(raw).get("placement.kind", PlacementConfig().kind), _edition(raw))
-
-
-def _passes_momentum_on(raw: dict[str, Any], before: type[MethodOptions]) -> bool:
-    """Return whether an allreduce keeps the momentum of the method that it replaces. Others have another meaning."""
-    if before is AllreduceOptions:
-        return True
-    return before is GocoOptions and EditionSwitches(_edition(raw)).passes_momentum_on
-
-
-def _edition(raw: dict[str, Any]) -> int:
-    """Return the edition in the tables of an experiment. `parse_config` refuses one that is no number."""
-    if isinstance(edition := raw.get("edition"), int):
-        return edition
-    return EDITION_OF_OWN_MODELS if has_own_model(raw) else FIRST_EDITION
+    return follows_nodes(_kind(raw), flat(raw).get("placement.kind", PlacementConfig().kind))
 
 
 def refuse_unknown_keys(raw: dict[str, Any], options: Sequence[type[MethodOptions]]) -> None:
@@ -412,7 +370,7 @@ def refuse_unknown_keys(raw: dict[str, Any], options: Sequence[type[MethodOption
     InputError
         With similar keys, or with the methods that have this option.
     """
-    _refuse_unknown(given_experiment(raw), [RunConfig], "", options)
+    _refuse_unknown(given_experiment(raw, ""), [RunConfig], "", options)
 
 
 @functools.cache

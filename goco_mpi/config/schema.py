@@ -13,12 +13,12 @@ import msgspec
 import numpy as np
 
 from goco_mpi.config.data_keys import DataConfig, SyntheticConfig
-from goco_mpi.config.switches import EDITION, FIRST_EDITION, EditionSwitches
 from goco_mpi.core import placement, topology
 from goco_mpi.core.methods.lbfgs import LbfgsOptions
 from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.core.stragglers import Injection
 from goco_mpi.core.table import (
+    AUTO,
     COUNT,
     FINITE,
     NOT_NEGATIVE,
@@ -42,7 +42,7 @@ ROUNDS_OF_ERRORS = 100
 """Rounds for the sums of the standard errors, which are repeated until they have left out all separated rows."""
 FITS_OF_SEARCH, FOLDS_OF_SEARCH = 16, 10
 """The most penalties that ``model.search`` tries, and the most folds on which it scores each."""
-_MODELS = "|".join([*objectives.KINDS, r".+\.py:\w+"])
+_MODELS = "|".join([AUTO, *objectives.KINDS, r".+\.py:\w+"])
 _Argument = bool | int | Annotated[float, msgspec.Meta(ge=-FINITE, le=FINITE)] | str
 _Name = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z_][A-Za-z0-9_]*$(?!\n)")]
 
@@ -55,15 +55,15 @@ def is_own_model(kind: object) -> bool:
 class ModelConfig(Table, frozen=True):
     """The model that is trained."""
 
-    kind: Annotated[str, one_of(*objectives.KINDS, "FILE.py:FUNCTION", pattern=_MODELS)] = "softmax"
-    """``least_squares``: linear regression. ``logistic``: classification with two labels. ``softmax``: with any
-    number. ``poisson``: counts. ``gamma``: amounts above 0. ``tweedie``: amounts that are often 0. The last three
-    predict the exponential of a linear function, and their loss is half the deviance. ``FILE.py:FUNCTION``: the
-    function returns a model of your own with its data, such as a PyTorch module."""
+    kind: Annotated[str, one_of(AUTO, *objectives.KINDS, "FILE.py:FUNCTION", pattern=_MODELS)] = AUTO
+    """``auto``: it follows from the target. ``least_squares``: linear regression. ``logistic``: classification with two
+    labels. ``softmax``: with any number. ``poisson``: counts. ``gamma``: amounts above 0. ``tweedie``: amounts that are
+    often 0. The last three predict the exponential of a linear function, and their loss is half the deviance.
+    ``FILE.py:FUNCTION``: the function returns a model of your own with its data, such as a PyTorch module."""
     l2: Annotated[Number, NOT_NEGATIVE] | None = None
     """Strength of the L2 regularisation: l2 / 2 times the sum of the squared parameters, without the intercept, is
-    added to the mean loss. Default: 1 / number of training samples, as C = 1 in scikit-learn; 0 with ``l1``, and
-    for a regression. From edition 3 on, only ``least_squares`` has 0 if the table has categories."""
+    added to the mean loss. Default: that of ``search``, or else 1 / number of training samples, as C = 1 in
+    scikit-learn. It is 0 with ``l1``, for ``least_squares``, and for other regressions without categories."""
     l1: Annotated[Number, NOT_NEGATIVE] = 0.0
     """Strength of the L1 penalty, which sets coefficients to exactly 0: l1 times the sum of their absolute values is
     added to the mean loss. It needs the method ``lbfgs``."""
@@ -71,19 +71,16 @@ class ModelConfig(Table, frozen=True):
     """Allow no coefficient below 0, except the intercept. It needs the method ``lbfgs``."""
     power: Annotated[Number, msgspec.Meta(ge=1.0, le=10.0), only_with("model.kind", "tweedie")] = 1.5
     """The variance of a target grows with this power of its mean. From 2 on, targets must be above 0."""
-    search: bool | Literal["auto"] = False
-    """Choose ``l2`` in a few fits, on held-out training rows. A penalty, another method than ``lbfgs``, or
-    ``path.penalty`` replaces the search. Before edition 3, so does ``stop.target_loss``, and with ``"auto"`` also
-    ``method.kind``, ``rounds``, ``stop.time_limit_s`` and ``record.optimum``. Simulations and sweeps never search."""
-    searched_l2: Annotated[Number, NOT_NEGATIVE] | None = None
-    """The ``l2`` that ``goco init`` has chosen for another method than ``lbfgs``. Any other penalty replaces it, and so
-    do a search and standard errors. For a regression, ``l2 = 0.0`` in the file does not."""
+    search: bool | Literal["auto"] = "auto"
+    """Choose ``l2`` in a few fits, on held-out training rows. A penalty or ``path.penalty`` replaces the search. With
+    ``"auto"``, the run searches if the penalty matters, but not for generated data, or beside ``stop.target_loss`` or
+    ``standard_errors``. Gossip and studies search on a sample, before their rounds."""
     refit: bool | None = None
-    """Score a fit to the training rows on the test rows, and then go on to fit all rows. Default: from edition 3 on.
+    """Score a fit to the training rows on the test rows, and then go on to fit all rows. Default: true.
     Other methods than ``lbfgs``, simulations and sweeps have one fit, to the training rows."""
     scaled_penalty: bool | None = None
     """Give each number the penalty that it would have at a standard deviation of 1, so that its unit does not matter.
-    Categories, and sparse features that are not from a table, keep theirs. Default: from edition 3 on."""
+    Categories, and sparse features that are not from a table, keep theirs. Default: true."""
     guessed: bool = False
     """Whether ``kind`` is a guess from some rows. If it does not fit the others, the run takes a kind that does."""
     standard_errors: Annotated[str, one_of("classical", "robust")] | None = None
@@ -134,9 +131,6 @@ class PathConfig(Table, frozen=True):
     """Whether ``data.weights`` counts observations, which are then divided among the folds. That also holds for
     ``model.search``, and for the test rows of ``model.refit``. Default: found from the rows, with a notice.
     ``model.standard_errors`` need the key."""
-    rules: Annotated[int, unit("version"), msgspec.Meta(ge=1, le=2), _WITH_PATH] = 2
-    """The version of the rules for folds and default strengths. With 1, that of goco 0.2.0, they ignore classes, counts
-    and units. A stored run keeps its rules without this key."""
 
     @property
     def n_fits(self) -> int:
@@ -172,11 +166,11 @@ class PlacementConfig(Table, frozen=True):
     """Rule by which shards are placed. ``uncoded``: each shard on one rank. ``in_order``: the first shards on rank 0,
     the next on rank 1, and their copies on the following ranks. The other rules choose ranks at random."""
     replication: Ranks | None = None
-    """Number of ranks that hold each shard. Default: 2, and 3 for ``lbfgs`` on more than 100 nodes. With
-    edition 1 every rank counts as a node. With ``uncoded`` always 1."""
+    """Number of ranks that hold each shard. Default: 2, and 3 for ``lbfgs`` on more than 100 nodes. With ``uncoded``
+    always 1."""
     ranks_per_node: Ranks | None = None
-    """Number of successive ranks on one node. No two of them hold the same shard, if possible: with ``lbfgs`` and
-    ``goco_exact``, and from edition 4 on with ``pairwise_balanced``. Default: as the ranks find it at the start."""
+    """Number of successive ranks on one node. No two of them hold the same shard, if possible: with ``lbfgs``,
+    ``goco_exact`` and ``pairwise_balanced``. Default: as the ranks find it at the start."""
     nodes: tuple[int, ...] = ()
     """The node of each rank, such as [0, 1, 2, 0, 1, 2]. It replaces ``ranks_per_node``. Default: as the ranks find it
     at the start, if ``ranks_per_node`` is not given and cannot describe them."""
@@ -198,19 +192,14 @@ class StopConfig(Table, frozen=True):
     margin_s: Annotated[Seconds, NOT_NEGATIVE] = 120.0
     """End this long before the time limit of the batch job, if the scheduler gives one. At most half of the time that
     is left at the start."""
-    shutdown_s: Annotated[Seconds, POSITIVE] = 60.0
-    """Time that finished ranks wait for a silent one. Then they write the result and end the job without it. The
-    default grows to ten of a rank's longest gradients."""
+    shutdown_s: Annotated[Seconds, POSITIVE] | None = None
+    """Time that finished ranks wait for a silent one. Then they write the result and end the job without it. Default:
+    60 s, or ten of a rank's longest gradients."""
     on_lost_shard: Annotated[str, one_of("stop", "continue")] = "stop"
     """Reaction if all ranks that hold a shard have failed: ``stop`` with an error, or ``continue`` without it."""
     sum_wait_s: Annotated[Seconds, POSITIVE] | None = None
     """Time that the loading or a round waits for a silent rank that it needs, and that an exact sum waits without
     progress. Then the run is saved, and the job ends with an error. Default: an hour."""
-
-    @property
-    def has_shutdown_s(self) -> bool:
-        """Whether that key was given, even with its default value. The answer does not survive a pickle."""
-        return self.shutdown_s is not StopConfig().shutdown_s
 
 
 class SimulateConfig(Table, frozen=True):
@@ -247,16 +236,8 @@ class CheckpointConfig(Table, frozen=True):
     every: Annotated[Rounds, COUNT] | None = None
     """Rounds between two checkpoints."""
     every_s: Annotated[Seconds, POSITIVE] | None = None
-    """Seconds between two checkpoints. ``exact_diffusion`` and ``chebyshev`` can only be saved by rounds: edition 1
-    refuses this key for them, and edition 2 saves them every 10 rounds unless ``every`` is set. Without either key, a
-    run with a directory is saved every 300 s."""
-
-
-class CheckConfig(Table, frozen=True):
-    """The command ``goco check``. These keys do not change a run."""
-
-    sample: bool = False
-    """Estimate the size of large tables and svmlight files from a few blocks. ``--all-rows`` overrules it."""
+    """Seconds between two checkpoints. ``exact_diffusion`` and ``chebyshev`` can only be saved by rounds, so they take
+    10 rounds instead, unless ``every`` is set. Without either key, a run with a directory is saved every 300 s."""
 
 
 class RunConfig(Table, frozen=True):
@@ -278,42 +259,45 @@ class RunConfig(Table, frozen=True):
     simulate: SimulateConfig = SimulateConfig()
     record: RecordConfig = RecordConfig()
     checkpoint: CheckpointConfig = CheckpointConfig()
-    edition: Annotated[int, unit("version"), msgspec.Meta(ge=FIRST_EDITION, le=EDITION)] = FIRST_EDITION
-    """Selects a set of defaults. ``goco init`` writes the newest. From edition 2 on, large jobs need less time and
-    memory, and have other test rows. Edition 3 gives better models of tables. With edition 4, large jobs of
-    ``lbfgs`` and of gossip end sooner. Gossip then keeps the copies of a shard on different hosts. A model of your own
-    has 4 by default."""
-    check: CheckConfig = CheckConfig()
+    decided: tuple[str, ...] = ()
+    """Only in records: the keys that goco has filled in. See `goco_mpi.data.decisions`."""
 
-    @property
-    def switches(self) -> EditionSwitches:
-        """The defaults that follow from ``edition``."""
-        return EditionSwitches(self.edition)
+    def with_keys(self, values: Mapping[str, Any]) -> RunConfig:
+        """Return a copy with some keys changed, which are named with dots. Default rounds follow them.
+
+        Examples
+        --------
+        >>> RunConfig().with_keys({"seed": 1, "model.l2": 0.5}).model.l2
+        0.5
+        """
+        found = self
+        for key, value in values.items():
+            name, _, inner = key.partition(".")
+            found = replace(found, **{name: replace(getattr(found, name), **{inner: value}) if inner else value})
+        has_default_rounds = "rounds" in self.decided and self.rounds == found.rounds == self.default_rounds
+        return replace(found, rounds=found.default_rounds) if has_default_rounds else found
 
     @property
     def searches(self) -> bool:
-        """Whether ``model.search`` chooses the penalty of a checked experiment."""
-        return self.model.search is True
+        """Whether the rounds of the run search for the penalty."""
+        return self.model.search is True and self.method.kind == "lbfgs"
 
     @property
     def refits(self) -> bool:
         """Whether the run goes on to fit the test rows too, after it has scored them."""
-        is_wanted = self.switches.refits if self.model.refit is None else self.model.refit
-        return is_wanted and self.method.kind == "lbfgs" and self.data.test_fraction > 0.0
+        return self.model.refit is not False and self.method.kind == "lbfgs" and self.data.test_fraction > 0.0
 
     @property
     def scales_penalty(self) -> bool:
         """Whether the penalty of each number is multiplied by its variance. Scaled features need no such factor."""
-        is_wanted = self.switches.scales_penalty if self.model.scaled_penalty is None else self.model.scaled_penalty
-        return is_wanted and not self.data.standardize
+        return self.model.scaled_penalty is not False and not self.data.standardize
 
     @property
     def default_rounds(self) -> int:
         """The rounds of a checked experiment that does not give them."""
         if self.method.kind == "goco_exact":  # it ends by itself, and its rounds go on while ranks are stalled
             return ROUNDS_OF_EXACT_GOCO
-        n_folds = FOLDS_OF_SEARCH if self.switches.searches_on_folds else 1
-        n_fits = 1 + n_folds * FITS_OF_SEARCH if self.searches else self.path.n_fits
+        n_fits = 1 + FOLDS_OF_SEARCH * FITS_OF_SEARCH if self.searches else self.path.n_fits
         of_errors = ROUNDS_OF_ERRORS * bool(self.model.standard_errors)
         return ROUNDS_OF_FIT * n_fits + (ROUNDS_OF_SCORE + ROUNDS_OF_FIT) * self.refits + of_errors
 
@@ -364,7 +348,6 @@ def to_dict(config: RunConfig) -> dict[str, Any]:
 
 __all__ = [
     "NODE_KEYS",
-    "CheckConfig",
     "CheckpointConfig",
     "DataConfig",
     "Injection",

@@ -30,12 +30,12 @@ def refusal(key: str, obstacles: Mapping[str, str]) -> str:
 def of_keys(config: RunConfig) -> Obstacles:
     """Return the obstacles in the keys of an experiment. A default penalty is one, too."""
     model, is_exact = config.model, config.method.kind == EXACT
-    has_default = not is_regression(model.kind) or (config.switches.penalises_rates and has_log_link(model.kind))
+    has_default = not is_regression(model.kind) or has_log_link(model.kind)
     changes = {
         "set model.l2 = 0": has_default if model.l2 is None else model.l2,
         "set model.l1 = 0": model.l1,
         "set model.positive = false": model.positive,
-        "set model.search = false": model.search,
+        "set model.search = false": model.search is True,
         "leave out [path] penalty": config.path.penalty,
     }
     found = {

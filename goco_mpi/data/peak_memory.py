@@ -81,11 +81,7 @@ def _row_size(source: Source, samples: RunSamples) -> RowSize:
 
 def _lists_all(source: Source, layout: Layout) -> bool:
     """Return whether each rank has arrays over all rows while it finds its own."""
-    data, lists_own = layout.config.data, layout.config.switches.lists_own_rows
-    is_drawn = data.partition_kind == "iid" or (data.test_fraction > 0.0 and not data.held_out_by)
-    return source.split is None and (
-        data.partition_kind in (*PARTITIONS_BY_TARGET, "column") or (is_drawn and not lists_own)
-    )
+    return source.split is None and layout.config.data.partition_kind in (*PARTITIONS_BY_TARGET, "column")
 
 
 def _loading(source: Source, row: RowSize, n_all: float, n_read: float, n_ranks: int) -> float:

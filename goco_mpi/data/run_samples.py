@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config import standard_error_rules
+from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.config.schema import replace as replace_keys
 from goco_mpi.core.methods import method_class
@@ -221,7 +222,7 @@ def divide(config: RunConfig, source: Source, group: Ranks) -> RunSamples:
     found = labels.find(local_targets, n_samples, kind, group, source.words is not None) if is_classification else None
     by_keys = None if source.split else train_test_by_keys(config.data, source, config.seed, group)
     if source.split is None:
-        rows = split(config.data, n_samples, config.seed, targets, groups, by_keys, config.edition, config.refits)
+        rows = split(config.data, n_samples, config.seed, targets, groups, by_keys, config.refits)
     else:
         rows = source.split.with_marked_test() if config.refits else source.split
     total_weight = _total_weight(source, rows, config, group) if source.has_weights else rows.n_train
@@ -294,14 +295,11 @@ def _in_order(parts: Iterable[Mapping[int, Array]]) -> Array:
 
 
 def _total_weight(source: Source, rows: Split, config: RunConfig, group: Ranks) -> float:
-    """Return the weight of the training rows, with the same bits for any number of ranks. Collective.
-
-    Edition 1 has the rounding of one sum over all weights, which the first rank takes.
-    """
+    """Return the weight of the training rows, with the same bits for any number of ranks. Collective."""
 
     def of_training(weights: Array, part: slice) -> Array:
         own = weights[rows.train_rows_in(part)]
-        return own.sum(keepdims=True) if config.switches.adds_weights_in_parts else own
+        return own if ReaderOption.ONE_SPAN in config.data.reader_options else own.sum(keepdims=True)
 
     parts = group.exchange({0: _of_own_ranges(source, group, "weights", of_training)})
     return group.broadcast(float(_in_order(parts.values()).sum()))
@@ -344,6 +342,6 @@ def _default_l2(config: RunConfig, source: Source, total_weight: float) -> float
     With a log link, categories need the second: a value without events would have an infinite coefficient.
     """
     is_needed = not objectives.is_regression(config.model.kind)
-    if config.switches.penalises_rates and objectives.has_log_link(config.model.kind):
+    if objectives.has_log_link(config.model.kind):
         is_needed = bool((encoding := _encoding_of(source)) and encoding.categorical)
     return 1.0 / total_weight if is_needed else 0.0

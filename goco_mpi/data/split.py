@@ -11,8 +11,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.random_streams import Purpose, stream
+from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.config.switches import FIRST_EDITION, EditionSwitches
 from goco_mpi.data.partition import check_shards, partition
 from goco_mpi.data.row_numbers import (
     JoinedRows,
@@ -40,7 +40,7 @@ PARTITIONS_BY_TARGET = ("by_label", "dirichlet", "dirichlet_equal")
 MAX_NAMED_SITES = 100
 """Largest number of values of the partition column that the record lists for one shard."""
 SPAN_ROWS = 1 << 16
-"""From edition 2 on, each span of so many rows draws its own test rows. A smaller source has those of edition 1."""
+"""Each span of so many rows draws its own test rows, so that no rank needs an array over all rows."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -128,12 +128,8 @@ def parts_of_test(n_test: int, n_workers: int, reader: int, n_readers: int) -> d
     return {worker: equal_part(n_test, worker, n_workers) for worker in workers}
 
 
-def train_test(
-    n_samples: int, test_fraction: float, seed: int, edition: int = FIRST_EDITION
-) -> tuple[Selection, Selection]:
+def train_test(n_samples: int, test_fraction: float, seed: int, in_spans: bool = True) -> tuple[Selection, Selection]:
     """Draw training and test rows at random; both are returned in ascending order.
-
-    Edition 1 permutes the numbers of all rows for that, on every rank.
 
     Raises
     ------
@@ -152,17 +148,13 @@ def train_test(
         )
     if not n_test:
         return slice(0, n_samples), slice(0, 0)
-    if not _is_in_spans(n_samples, edition):
+    if not in_spans or n_samples <= SPAN_ROWS:
         is_test = _drawn(seed, 0, n_samples, n_test)
         return np.flatnonzero(~is_test), np.flatnonzero(is_test)
     bounds = np.append(np.arange(0, n_samples, SPAN_ROWS), n_samples)
     n_before = np.round(bounds * test_fraction).astype(np.int64)
     marks = functools.partial(_drawn_in_span, seed, bounds, n_before)
     return MarkedRows(bounds, n_before, marks, False), MarkedRows(bounds, n_before, marks, True)
-
-
-def _is_in_spans(n_samples: int, edition: int) -> bool:
-    return EditionSwitches(edition).lists_own_rows and n_samples > SPAN_ROWS
 
 
 def _drawn(seed: int, span: int, n_rows: int, n_test: int) -> NDArray[np.bool_]:
@@ -223,7 +215,6 @@ def split(
     targets: NDArray[np.float64] | None = None,
     groups: NDArray[Any] | None = None,
     by_keys: tuple[Selection, Selection] | None = None,
-    edition: int = FIRST_EDITION,
     marks_test: bool = False,
 ) -> Split:
     """Divide samples into training and test rows, and the training rows into shards.
@@ -238,8 +229,6 @@ def split(
         The values of the column, required for the partition ``column:NAME``.
     by_keys : tuple of Selection, optional
         The result of `train_test_by_keys`.
-    edition : int
-        From 2 on, the partitions ``in_order`` and ``iid`` need no array over all rows.
     marks_test : bool
         Whether the test rows are in the shards too, as `Split.marked`.
 
@@ -248,7 +237,8 @@ def split(
     InputError
         If no training rows are left, or fewer than shards.
     """
-    train, test = by_keys or train_test(n_samples, config.test_fraction, seed, edition)
+    in_spans = n_samples > SPAN_ROWS and ReaderOption.ONE_SPAN not in config.reader_options
+    train, test = by_keys or train_test(n_samples, config.test_fraction, seed, in_spans)
     train, test, marked = (slice(0, n_samples), slice(0, 0), test) if marks_test else (train, test, None)
     kind, n_train, n_shards = config.partition_kind, count(train), config.n_shards
     check_shards(n_shards, n_train)
@@ -256,7 +246,7 @@ def split(
     parts = itertools.starmap(slice, itertools.pairwise(k * size + min(k, n_larger) for k in range(n_shards + 1)))
     if kind == "in_order":
         return Split(train, test, tuple(parts), marked)
-    if kind == "iid" and _is_in_spans(n_samples, edition):
+    if kind == "iid" and in_spans:
         return Split(train, test, tuple(ShuffledRows(n_train, seed, part) for part in parts), marked)
     train = listed(train)
     shards = partition(

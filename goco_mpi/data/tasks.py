@@ -1,5 +1,6 @@
 """Running the tasks of reading on the cores of a rank, in order and in bounded memory."""
 
+import contextlib
 import itertools
 import queue
 import sys
@@ -7,6 +8,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
+from contextvars import ContextVar
 
 from goco_mpi.compute import threads
 
@@ -17,6 +19,7 @@ PROGRESS_PERIOD_S, TERMINAL_PERIOD_S = 10.0, 0.5
 _ERASE = "\x1b[2K"
 quiet = False
 """Whether this process prints neither progress nor notices about the data, as with ``--quiet``."""
+_is_muted = ContextVar("is_muted", default=False)
 
 
 def in_order[T](tasks: Iterable[Callable[[], T]]) -> Iterator[T]:
@@ -115,8 +118,15 @@ class _Lane[T]:
 
 def notify(text: str) -> None:
     """Print a line about the data on standard error."""
-    if not quiet:
+    if not (quiet or _is_muted.get()):
         print(f"goco: {text}", file=sys.stderr, flush=True)
+
+
+@contextlib.contextmanager
+def muted() -> Iterator[None]:
+    """Let `notify` print nothing in this thread."""
+    with _is_muted.set(True):
+        yield
 
 
 class Progress:

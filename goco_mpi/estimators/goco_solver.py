@@ -11,7 +11,6 @@ import numpy as np
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.reading import parse_config
-from goco_mpi.config.switches import EDITION
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.piece_objective import PieceObjective
 from goco_mpi.core.share_models.held_shares import check_size
@@ -101,7 +100,7 @@ def _place(ranks: Ranks, problem: Problem, tolerance: float) -> tuple[Layout, Wo
     holders, held = ranks.holders, ranks.holders.held(ranks.rank)
     method = {"kind": "goco_exact", "tolerance": min(max(float(tolerance), LEAST_TOLERANCE), 1.0)}
     placement = {"replication": holders.copies, "ranks_per_node": holders.ranks_per_node, "nodes": holders.nodes}
-    layout = lay_out(parse_config({"edition": EDITION, "method": method, "placement": placement}), holders.n_ranks)
+    layout = lay_out(parse_config({"method": method, "placement": placement}), holders.n_ranks)
     sizes = [problem.rows(piece).n_rows for piece in held]
     local = PieceObjective(
         problem.objective, sizes, np.ones(len(held)), lambda place: problem.rows(held[place]), holders.n_pieces, None

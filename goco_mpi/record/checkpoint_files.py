@@ -511,12 +511,14 @@ def check_same_experiment(
     from goco_mpi.config.compatibility import with_rates
     from goco_mpi.config.readable_config import readable_config
     from goco_mpi.config.reading import flat, recorded_config  # only the rank that resumes a run needs them
+    from goco_mpi.upgrade.experiments import keys_of_other_meaning
 
     kind = recorded["config"]["method"]["kind"]
     read = recorded_config if kind == config.method.kind else readable_config
     before = flat(to_dict(read(recorded["config"]))) | {"method.kind": kind}
     now = flat(to_dict(with_rates(config)))
-    free = {"check.sample", *["placement.replication"] * has_one_solver(config)}
+    free = {"decided", *keys_of_other_meaning(recorded["config"])}
+    free |= {"placement.replication"} if has_one_solver(config) else set()
     if method_class(config.method.kind).has_standby_holders:  # the states of other methods belong to one placement
         free.update(NODE_KEYS)
     if data_identity.identity_in(recorded) and config.data.source not in NO_PATHS:  # the rows will be compared instead
@@ -529,9 +531,7 @@ def check_same_experiment(
                 f"{name} belongs to another model than {config.model.kind!r}. Its file, or a file that it imports, has "
                 f"changed. A run keeps no copy of them. Undo the change yourself, {new_run}"
             )
-    if "first_year" not in recorded["config"]["data"]:  # version 0.2.0 needed these keys to resume such a run
-        free |= {"data.numbers", "data.categories", "data.missing", "data.first_year"}
-    for key in sorted(before.keys() | now.keys(), key=lambda key: (key not in ("edition", "method.kind"), key)):
+    for key in sorted(before.keys() | now.keys(), key=lambda key: (key != "method.kind", key)):
         if key.split(".")[0] in MAY_CHANGE or ".".join(key.split(".")[:2]) in free:
             continue
         if before.get(key) != now.get(key):

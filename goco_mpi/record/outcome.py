@@ -232,7 +232,7 @@ def strength_of(path: Mapping[str, Any] | None) -> float | None:
 
 def stores_one_row(config: RunConfig) -> bool:
     """Return whether the parameters are stored once for all ranks, which end with the same ones."""
-    return config.switches.stores_one_row and method_class(config.method.kind).has_standby_holders
+    return method_class(config.method.kind).has_standby_holders
 
 
 def needs_more_rounds(stopped_by: str, config: Mapping[str, Any]) -> bool:

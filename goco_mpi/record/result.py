@@ -63,7 +63,7 @@ class Result:
         The reason for which the result is of no use: the loss is higher than at the start, or data were lost with
         failed ranks. Only for runs with a run directory.
     stacked_params : ndarray of shape (n_ranks, n_params) or None
-        The parameters of every rank; on one rank only. Above 64 MiB it is mapped from a file. From edition 2 on,
+        The parameters of every rank; on one rank only. Above 64 MiB it is mapped from a file. The methods
         ``lbfgs`` and ``goco_exact`` give one row for all ranks.
     record : dict or None
         The result in ``run.json``; on the rank that wrote it.

@@ -5,7 +5,7 @@ A run directory is written atomically and contains these files:
 - ``run.json``: schema version, config, environment, result, data (`goco_mpi.record.data_identity`), and the other files
 - ``history.csv``: loss and cost of every recorded round; columns ``HISTORY``
 - ``ranks.csv``: counters of every rank
-- ``params.npy``: final parameters of every rank, shape (n_ranks, n_params); from edition 2 on one row if all are equal
+- ``params.npy``: final parameters of every rank, shape (n_ranks, n_params); one row if all are equal
 - ``events.npz``: the steps of every rank, from which `goco replay` recomputes the run (`goco_mpi.record.events`)
 - ``timeline.npz``: the times of these steps, with ``record.timeline``
 - ``preparation.npz``: labels and scaling of the samples, which a prediction needs, for built-in models
@@ -448,7 +448,7 @@ def absent_ranks(table: Mapping[str, Any]) -> dict[int, str]:
 def read_params(path: Path) -> NDArray[np.float64]:
     """Read the parameters of every rank from a run directory, shape (n_ranks, n_params).
 
-    From edition 2 on, ``lbfgs`` and ``goco_exact`` store only one row, as all their ranks end with the same parameters.
+    The methods ``lbfgs`` and ``goco_exact`` store only one row, as all their ranks end with the same parameters.
 
     Raises
     ------

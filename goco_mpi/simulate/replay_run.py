@@ -113,7 +113,7 @@ def replay(run: RunRecord, model: str | None = None) -> Replay:
     """
     if run.run["environment"].get("simulated"):
         raise InputError(f"{str(run.path)!r} is a simulation and has no events. Choose a run under MPI.")
-    if refusal := replay_refusal(run.run["environment"]):
+    if refusal := replay_refusal(run.run["environment"], run.run["config"]):
         raise InputError(f"{str(run.path)!r} {refusal}")
     failed = [failure["rank"] for failure in run.run["result"].get("failed_ranks", [])]
     if failed:

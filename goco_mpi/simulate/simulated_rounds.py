@@ -21,7 +21,6 @@ from goco_mpi.config.layout import (
     step_schedule,
     synchronous_curvature,
 )
-from goco_mpi.config.penalty_search import with_one_fit
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.config.size_limits import check_ranks
 from goco_mpi.core import encoding, metrics
@@ -30,6 +29,7 @@ from goco_mpi.core.methods.goco import age_grows
 from goco_mpi.core.methods.preconditioned import safe_step
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.placement import Placement
+from goco_mpi.data.decisions import decide
 from goco_mpi.data.named_warnings import explained
 from goco_mpi.data.own_model.model_size import ModelSize
 from goco_mpi.data.own_model.own_problem import OwnProblem
@@ -89,7 +89,7 @@ class Simulation:
         if config.path.penalty is not None:
             raise InputError("path.penalty needs goco run: a simulation chooses no penalty. Leave out [path].")
         check_ranks("--ranks", n_workers)
-        self.layout = lay_out(with_rates(with_one_fit(config), has_time=False), n_workers)
+        self.layout = lay_out(with_rates(decide(config, is_study=True).config, has_time=False), n_workers)
         self.config = config = self.layout.config
         self.problem = _own_problem(self.layout) if config.model.is_own else load_problem(config)
         self.start = self.problem.start

@@ -3,20 +3,23 @@
 from collections.abc import Mapping
 from typing import Any
 
+from goco_mpi.upgrade.experiments import is_of_earlier_release
+
 STEP_RULES = {"table_tiles": True, "long_table_tiles": True, "solver": 6, "stated_rates": 5}
 """Recorded with each run. ``solver`` rises when the solver takes other steps or rounds differently, and
 ``stated_rates`` when late ranks are treated differently. The first two say how the sums over tables are rounded."""
 
 
-def replay_refusal(environment: Mapping[str, Any]) -> str | None:
+def replay_refusal(environment: Mapping[str, Any], experiment: Mapping[str, Any]) -> str | None:
     """Return why a run cannot be replayed, or None if its rules have not changed since its release.
 
     Examples
     --------
-    >>> replay_refusal({"goco_mpi": "0.5.0", **STEP_RULES, "solver": 5})
+    >>> replay_refusal({"goco_mpi": "0.5.0", **STEP_RULES, "solver": 5}, {})
     'is from goco 0.5.0. Replay it with that version. Reports and predictions work.'
     """
-    if all(environment.get(name) == version for name, version in STEP_RULES.items()):
+    has_old_defaults = is_of_earlier_release(experiment) and experiment.get("edition", 1) < 4
+    if all(environment.get(name) == version for name, version in STEP_RULES.items()) and not has_old_defaults:
         return None
     return f"is from goco {environment.get('goco_mpi')}. Replay it with that version. Reports and predictions work."
 

@@ -4,9 +4,9 @@ Rules 0 and 1 are those of 0.1.0, 2 of 0.2.0, 5 of 0.3.0 and 0.4.0, 6 of 0.5.0, 
 
 Examples
 --------
->>> recorded_experiment({"data": {"source": "t.csv", "table_rules": 5}})
+>>> with_reader_options({"data": {"source": "t.csv", "table_rules": 5}})
 {'data': {'source': 't.csv', 'reader_options': ['raw_edges', 'unchecked_quotes']}}
->>> given_experiment({"data": {"table_rules": 6}})
+>>> without_rules({"data": {"table_rules": 6}})
 {'data': {'quotes': 'unchecked'}}
 """
 
@@ -51,7 +51,7 @@ def _given_rules(tables: Mapping[str, Any]) -> Any:
     return keys.get(_KEY) if isinstance(keys := tables.get("data"), Mapping) else None
 
 
-def recorded_experiment(tables: Mapping[str, Any]) -> dict[str, Any]:
+def with_reader_options(tables: Mapping[str, Any]) -> dict[str, Any]:
     """Return the experiment of a run or a checkpoint, with the options that give the columns of its table."""
     if (rules := _recorded_rules(tables)) is None:
         return dict(tables)
@@ -70,7 +70,7 @@ def recorded_fit(record: Any) -> Any:
         return record
     if not isinstance(rules := record.get(_KEY), int):
         rules = 2 if record.get("sketch") else 1
-    return _without_key(record) | {"reader_options": _options(rules)}
+    return _without_key(record) | {"reader_options": [*_options(rules), "strict_forms", "early_hashes"]}
 
 
 def encoding_fields(rules: object, has_grouped: bool, is_plain: bool, keys: Mapping[str, Any]) -> dict[str, Any]:
@@ -87,7 +87,7 @@ def encoding_fields(rules: object, has_grouped: bool, is_plain: bool, keys: Mapp
     }
 
 
-def given_experiment(tables: Mapping[str, Any]) -> dict[str, Any]:
+def without_rules(tables: Mapping[str, Any]) -> dict[str, Any]:
     """Return the tables of a user without the key for the rules. The manual of 0.6.0 recommended 6 for quotes."""
     if (rules := _given_rules(tables)) is None:
         return dict(tables)
@@ -97,11 +97,11 @@ def given_experiment(tables: Mapping[str, Any]) -> dict[str, Any]:
     return {**tables, "data": keys}
 
 
-def notice_of_given(tables: Mapping[str, Any]) -> str | None:
-    """Return a notice if `given_experiment` changes the tables."""
+def notice_of_rules(tables: Mapping[str, Any]) -> str | None:
+    """Return a notice if `without_rules` changes the tables."""
     if (rules := _given_rules(tables)) is None:
         return None
-    if given_experiment(tables)["data"] != _without_key(tables["data"]):
+    if without_rules(tables)["data"] != _without_key(tables["data"]):
         return f"data.{_KEY} = {rules} is read as data.quotes = 'unchecked'. Write that instead."
     return f"data.{_KEY} is ignored. A resumed run or fit keeps its columns without this key. Leave it out."
 

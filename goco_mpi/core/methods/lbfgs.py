@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, cast
 from goco_mpi.compute.vectors import Array, copied
 from goco_mpi.core.methods.base import Method, State, WorkerContext
 from goco_mpi.core.methods.options import MethodOptions
-from goco_mpi.core.table import POSITIVE, Auto, Number
+from goco_mpi.core.table import AUTO, POSITIVE, Auto, Number
 from goco_mpi.core.topology import Topology
 
 if TYPE_CHECKING:
@@ -24,10 +24,10 @@ if TYPE_CHECKING:
 class LbfgsOptions(MethodOptions, frozen=True):
     """L-BFGS with exact sums. It does not wait for slow ranks."""
 
-    tolerance: Annotated[Number, POSITIVE] | Auto = 1e-7  # type: ignore[assignment]
+    tolerance: Annotated[Number, POSITIVE] | Auto = AUTO  # type: ignore[assignment]
     """The run ends when the estimated remaining error is the square of this fraction of the loss. With an objective of
-    your own: when the norm of the gradient has fallen to this fraction of the first one. ``"auto"``, the default of
-    edition 4, ends earlier on 100,000 rows or more, far below the statistical error."""
+    your own: when the norm of the gradient has fallen to this fraction of the first one. ``"auto"`` is 1e-7, and ends
+    earlier on 100,000 rows or more, far below the statistical error."""
 
 
 @dataclass

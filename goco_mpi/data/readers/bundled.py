@@ -22,7 +22,7 @@ FILES = {
 def read_bundled(config: DataConfig, seed: int) -> ArraySource:
     """Read digits, breast_cancer or diabetes."""
     samples, targets = _load(config.source)
-    return ArraySource(config.source, samples, targets, config.dtype)
+    return ArraySource(config.source, samples, targets, config.number_type)
 
 
 @functools.cache

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from goco_mpi.config.data_keys import TABLE_KEYS, UNCHECKED, DataConfig
-from goco_mpi.config.data_source import NO_PATHS, NO_TARGET, split_source
+from goco_mpi.config.data_keys import TABLE_KEYS, UNCHECKED, WITHOUT_LOOK, DataConfig
+from goco_mpi.config.data_source import NO_PATHS, NO_TARGET, check_source, split_source
 from goco_mpi.config.store_manifest import MANIFEST, is_store
 from goco_mpi.data.files.listing import DataFile, list_files, suffix_of
 from goco_mpi.data.files.text_files import TextFiles
@@ -54,13 +54,13 @@ def find_files(config: DataConfig) -> tuple[str, list[DataFile]]:
     InputError
         If there is no such file, its format is unknown, or a key does not apply to it.
     """
-    source = config.source
+    check_source(source := config.source)
     kind, files = (source, []) if source in NO_PATHS else (STORE, []) if is_store(source) else _listed(source)
     for key in (*TABLE_KEYS, *["target"] * (bool(files) and config.target != NO_TARGET)):
         formats = WITH_TARGET if key == "target" else TABLES
         if kind == STORE and key in ("groups", "time"):  # the store has fixed them
             continue
-        if key == "max_categories" and config.max_categories == "auto":  # an edition sets it for any source
+        if key == "max_categories" or (key in WITHOUT_LOOK and not getattr(config, key)):  # a record has them all
             continue
         if key == "quotes" and config.quotes == UNCHECKED:  # it only leaves out a check
             continue

@@ -45,13 +45,13 @@ class Hdf5Source(ArraySource):
                     self._hdf5.close()
                     self._hdf5 = stack.enter_context(h5py.File(path, "r", locking=False))
                 if isinstance(self._hdf5.get(name), h5py.Group):
-                    features = self._csr(file.subject, name, config.dtype)
+                    features = self._csr(file.subject, name, config.number_type)
                 else:
                     features = self._dataset(file.subject, name, "data.source")
                 targets = None
                 if labelled:
                     targets = self._dataset(file.subject, config.target or "targets", "data.target")
-                super().__init__(config.source, features, targets, config.dtype, [file])
+                super().__init__(config.source, features, targets, config.number_type, [file])
             stack.pop_all()
 
     def column(self, name: str) -> NDArray[Any]:

@@ -60,7 +60,7 @@ def open_npy(config: DataConfig, labelled: bool = True) -> ArraySource:
     if not labelled:
         with ExitStack() as stack:
             file = stack.enter_context(InputFile(config.source))
-            source = ArraySource(config.source, NpyFile(file), None, config.dtype, [file])
+            source = ArraySource(config.source, NpyFile(file), None, config.number_type, [file])
             stack.pop_all()
             return source
     targets = config.target
@@ -74,7 +74,7 @@ def open_npy(config: DataConfig, labelled: bool = True) -> ArraySource:
             for path, parameter in ((config.source, "data.source"), (targets, "data.target"))
         ]
         features = NpyFile(files[0])
-        source = ArraySource(config.source, features, NpyFile(files[1]), config.dtype, files)
+        source = ArraySource(config.source, features, NpyFile(files[1]), config.number_type, files)
         if features.by_column:  # each column is a read of its own
             source.block_bytes *= 16
         stack.pop_all()
@@ -101,6 +101,6 @@ def read_npz(config: DataConfig, labelled: bool = True) -> ArraySource:
         )
     features = arrays.get("features")
     if sparse:
-        features = CsrArrays(subject, arrays, arrays["shape"], config.dtype, stored_as=arrays.get("format"))
+        features = CsrArrays(subject, arrays, arrays["shape"], config.number_type, stored_as=arrays.get("format"))
     targets = arrays["targets"] if labelled else None
-    return ArraySource(config.source, features, targets, config.dtype, [file])
+    return ArraySource(config.source, features, targets, config.number_type, [file])

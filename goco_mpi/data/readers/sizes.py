@@ -21,7 +21,7 @@ def estimated_rows(
     kind: str, config: DataConfig, files: Sequence[DataFile], run: RunConfig | None
 ) -> tuple[float, RowSize, float]:
     """Return about the number of rows, the contents of the first ones, and the features of all."""
-    value_bytes, by_size = np.dtype(config.dtype).itemsize, sorted(files, key=lambda file: -file.size)
+    value_bytes, by_size = np.dtype(config.number_type).itemsize, sorted(files, key=lambda file: -file.size)
     if kind != "parquet":
         text, part = TextFiles(by_size).first_text_part(SAMPLE_BYTES)
         n_lines = max(1, text.count(b"\n"), text.count(b"\r"))

@@ -95,7 +95,7 @@ class ShardStore(BlockSource):
 
     def __init__(self, config: DataConfig, index: StoreIndex) -> None:
         manifest = index.manifest
-        self.name, self.dtype = config.source, np.dtype(config.dtype)
+        self.name, self.dtype = config.source, np.dtype(config.number_type)
         self.n_samples, self.n_features = manifest.n_samples, manifest.n_features
         self.sparse, self.n_stored = manifest.sparse, manifest.n_stored
         self.bounds = np.append(index.chunks["row"], self.n_samples)

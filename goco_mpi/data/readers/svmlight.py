@@ -123,7 +123,7 @@ class SvmlightSource(ParsedSource[Lines]):
     def __init__(
         self, config: DataConfig, files: Sequence[DataFile], group: Ranks, streaming: bool, sample: bool
     ) -> None:
-        self.name, self.dtype = config.source, np.dtype(config.dtype)
+        self.name, self.dtype = config.source, np.dtype(config.number_type)
         content = TextFiles(files)
         content.task_threads = group.from_root(lambda: content.threads_for(group))
         super().__init__(content, group, streaming, sample)

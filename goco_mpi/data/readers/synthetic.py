@@ -16,7 +16,7 @@ def make_synthetic(config: DataConfig, seed: int) -> ArraySource:
     features, targets = synthetic_least_squares(
         given.n_samples, given.n_features, config.n_shards, given.noise, given.heterogeneity, seed
     )
-    return ArraySource(config.source, features, targets, config.dtype)
+    return ArraySource(config.source, features, targets, config.number_type)
 
 
 def synthetic_least_squares(

@@ -60,7 +60,7 @@ class SyntheticBlocks(BlockSource):
         given = self._given = config.synthetic
         self.n_samples, self.n_features = given.n_samples, given.n_features
         self.sparse = config.source == "synthetic_sparse"
-        self.dtype = np.dtype(config.dtype)
+        self.dtype = np.dtype(config.number_type)
         self._n_shards, self._seed = config.n_shards, seed
         self._regression = config.source == "synthetic_regression"
         n_test, n_shards = round(self.n_samples * config.test_fraction), config.n_shards

@@ -94,7 +94,7 @@ class Rules(NamedTuple):
     @property
     def is_loose(self) -> bool:
         """Whether numbers may share a sign, and dates may have any times."""
-        return self.config.loose_forms or self.fixed in ("number", "date")
+        return self.config.has_loose_forms or self.fixed in ("number", "date")
 
 
 def infer(name: str, evidence: Evidence, rules: Rules) -> Verdict:

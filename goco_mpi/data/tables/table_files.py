@@ -101,7 +101,7 @@ class TableFiles(BlockFiles):
         if self.config.columns:
             return
         first, own = ({folded(name): name for name in self.names(one).all} for one in (0, file))
-        unused = {folded(name) for name in (*self.config.ignore, *self.index, *left_out)}
+        unused = {folded(name) for name in (*self.config.ignored, *self.index, *left_out)}
         differing = sorted((first.keys() ^ own.keys()) - unused)
         if differing := [name for name in differing if not name.startswith(("__index_level_", "unnamed: "))]:
             raise InputError(

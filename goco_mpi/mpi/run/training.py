@@ -22,7 +22,7 @@ from goco_mpi.mpi import process_failures
 from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.presence import answers
-from goco_mpi.mpi.run import earlier_defaults, same_data
+from goco_mpi.mpi.run import harmful_keys, same_data
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.engine import Engine
@@ -59,7 +59,7 @@ def train_experiment(
     ----------
     session : Session
     config : RunConfig
-        The same on every rank.
+        The same on every rank, and decided; see `goco_mpi.data.decisions`.
     control : Control
     warm_start : Path, optional
         Run directory whose mean parameters are the first ones.
@@ -87,8 +87,8 @@ def train_experiment(
         loaded = _load(session, layout, location, control.resume_point, stack)
         layout, local, loading, point = loaded.layout, loaded.local, loaded.loading, loaded.point
         if loading.rows is not None and loading.rows.readers.root:
-            earlier_defaults.notify_of_rows(config, loading.rows)
-            earlier_defaults.notify_of_scaling(config, loading.rows)
+            harmful_keys.notify_of_rows(config, loading.rows)
+            harmful_keys.notify_of_scaling(config, loading.rows)
         if warm_start is not None and warm is not None:
             is_table = local.preparation is not None and local.preparation.encoding is not None
             resume.check_warm_start(loading.readers or session, warm_start, warm, local.n_params, is_table)
@@ -97,15 +97,12 @@ def train_experiment(
             "first_params": start if start.any() else warm,
             "data": None if point is None else point.data,
         }
-        outcome = minimize_problem(
+        return minimize_problem(
             session,
             RankInput(layout, local, start, loading, needs, graph),
             dataclasses.replace(control, resume_point=point),
             lambda found: loaded.describe(dataclasses.replace(found, **facts)),
         )
-    if outcome is not None:
-        earlier_defaults.notify_of_units(config, outcome)
-    return outcome
 
 
 def check_data(session: Session, config: RunConfig, point: ResumePoint) -> None:

@@ -14,7 +14,6 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.config.layout import lay_out
-from goco_mpi.config.penalty_search import with_one_fit
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.config.size_limits import MAX_SIMULATED_RANKS
@@ -23,6 +22,7 @@ from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.goco import momentum_of
 from goco_mpi.core.methods.options import schedule_keys
+from goco_mpi.data.decisions import decide
 from goco_mpi.data.partition import check_shards
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError, check_range
@@ -86,7 +86,7 @@ class Planner:
                 f"A plan needs the optimum of a built-in model. Got model.kind = {config.model.kind!r}. Compare the "
                 "methods with goco sweep."
             )
-        self._config = config = with_one_fit(config)
+        self._config = config = decide(config, is_study=True).config
         self._n_workers = n_workers
         self._gap = gap
         self._progress = progress

@@ -36,6 +36,7 @@ from goco_mpi.config.reading import (
     options_class,
     parse_config,
     put,
+    read_tables,
     read_toml,
     refuse_unknown_keys,
     resolve_paths,
@@ -203,7 +204,7 @@ def text(value: Any) -> str:
 def _base(base: Any, directory: Path) -> dict[str, Any]:
     if isinstance(base, str):
         file = directory / base
-        tables = read_toml(file, "base experiment")
+        tables = read_tables(file, "base experiment")
         resolve_paths(tables, file.parent)
     elif isinstance(base, dict):
         tables = base

@@ -53,7 +53,6 @@ def identities(config: RunConfig, n_ranks: int, mode: str, given: Mapping[str, A
     tables of the member as the sweep file has them.
     """
     tables = to_dict(with_rates(config, has_time=False))
-    del tables["check"]
     if not config.data.reader_options:
         del tables["data"]["reader_options"]
     earlier = in_checksum(copy.deepcopy(tables), given or {})
@@ -63,7 +62,7 @@ def identities(config: RunConfig, n_ranks: int, mode: str, given: Mapping[str, A
 def _checksums(tables: dict[str, Any], config: RunConfig, n_ranks: int, mode: str) -> list[str]:
     """Return the `identities` of the tables of a member, which are changed."""
     defaults, found = to_dict(RunConfig()), []
-    if config.switches.has_timeout_in_checksum and config.method.kind != "lbfgs":
+    if config.method.kind != "lbfgs":
         tables["stop"]["sum_wait_s"] = config.stop.sum_wait_s or UNSET_SUM_WAIT_S
     defaults["method"] = {"average": False, "tolerance": None, "preconditioned": False}
     if owner_of(config.method, "momentum") in (GocoOptions, AllreduceOptions):  # others have always had a momentum

@@ -15,6 +15,7 @@ from goco_mpi.config.layout import Layout
 from goco_mpi.config.schema import CheckpointConfig, RunConfig
 from goco_mpi.core.methods import State
 from goco_mpi.errors import InputError
+from goco_mpi.protocol.membership.limits import END_OF_RUN_S
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.checkpoint_files import CheckpointFiles
@@ -221,7 +222,7 @@ class CheckpointWriter(Observer, ABC):
 
     def _join(self) -> None:
         if self._thread is not None:
-            time_limit_s = self._layout.config.stop.shutdown_s
+            time_limit_s = self._layout.config.stop.shutdown_s or END_OF_RUN_S
             self._thread.join(min(time_limit_s, threading.TIMEOUT_MAX))
             if self._thread.is_alive():
                 self._print(f"is not complete: writing it took longer than {time_limit_s:g} s. {CHECK_MOUNT}")

@@ -134,7 +134,7 @@ class GossipEngine(Engine):
             self.transport = AllreduceTransport(session.comm.plain, method.message_size_in(context), session.poll_s)
             exchange = self.transport.exchange
         else:
-            skips_short_pauses = config.switches.skips_short_pauses and not session.share_cores
+            skips_short_pauses = not session.share_cores
             uneven = Unevenness(self.loads, _pause_s(session, layout), skips_short_pauses)
             exchange, self.transport = connect_gossip(session, layout, context, graph, uneven, self.needs.loss)
         if (tolerance := gossip_tolerance(config)) is not None:

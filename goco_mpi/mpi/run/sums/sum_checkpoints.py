@@ -8,6 +8,7 @@ from typing import Any, cast
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.schema import CheckpointConfig
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter, Part
+from goco_mpi.protocol.membership.limits import END_OF_RUN_S
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.checkpoint_files import CheckpointFiles
@@ -85,7 +86,7 @@ class SumCheckpoints(CheckpointWriter):
         self._write(rank, max(ids.values()) + 1, math.inf if rank.context.worker == keeper else None)
 
     def _may_continue_after(self, stopped_by: str) -> bool:
-        return not (self._layout.config.switches.keeps_only_last_params and stopped_by in SOLVER_ENDS)
+        return stopped_by not in SOLVER_ENDS
 
     def _n_by_rounds(self, rank: Rounds) -> int:
         return 0 if self._config.every is None else rank.round // self._config.every
@@ -129,7 +130,7 @@ class SumCheckpoints(CheckpointWriter):
     def _stays_missing(self, round_: float, turn: int, part: Part) -> bool:
         """Return whether no other rank writes the solver of this round, or of a later one, before this rank's turn."""
         turn_s = TURN_S + sum(array.nbytes for array in part[1].values()) / BYTES_PER_S
-        wait_s = min(turn * turn_s, self._layout.config.stop.shutdown_s / 2)
+        wait_s = min(turn * turn_s, (self._layout.config.stop.shutdown_s or END_OF_RUN_S) / 2)
         for _ in range(N_LOOKS if turn else 0):
             if self._files.newest_round() >= round_:
                 return False

@@ -61,7 +61,7 @@ class SumEngine(Engine):
         return read_solver(self.session, self.on_time, point, context, like)
 
     def _recorders(self) -> tuple[Snapshots, EventRecorder]:
-        snapshots = Snapshots(self.config.record.every, keeps_params=not self.config.switches.keeps_only_last_params)
+        snapshots = Snapshots(self.config.record.every, keeps_params=False)
         return snapshots, EventRecorder(0, self.problem.local.n_shards)
 
     def _connect(self, context: WorkerContext, state: SolverRun, observers: list[Observer]) -> SumRounds:

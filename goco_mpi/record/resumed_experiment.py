@@ -1,0 +1,48 @@
+"""The experiment of a resumed run or simulation, which keeps the decisions of its first job."""
+
+import contextlib
+from pathlib import Path
+from typing import Any
+
+from goco_mpi.config.data_keys import UNCHECKED
+from goco_mpi.config.keys import keys_of, value_of
+from goco_mpi.config.readable_config import readable_config
+from goco_mpi.config.reader_options import ReaderOption
+from goco_mpi.config.schema import RunConfig
+from goco_mpi.errors import InputError
+from goco_mpi.record import checkpoint_files
+from goco_mpi.record.resumable import resumable_checkpoints
+
+
+def documents_of(out: Path) -> list[dict[str, Any]]:
+    """Return the document of each checkpoint of a run directory, newest first, or else that of its result."""
+    from goco_mpi.record.run_directory import read_run
+
+    documents = [found.document for found in resumable_checkpoints(checkpoint_files.directory_of(out))]
+    return [read_run(out).run] if not documents and (out / "run.json").exists() else documents
+
+
+def with_recorded_decisions(config: RunConfig, out: Path, is_study: bool = False) -> RunConfig:
+    """Return an experiment with the decisions of the run in ``out``, for the keys that it leaves open."""
+    with contextlib.suppress(InputError, OSError):  # the search for a checkpoint reports that
+        for document in documents_of(out)[:1]:
+            return _as_recorded(config, readable_config(document.get("config", {})), is_study)
+    return config
+
+
+def _as_recorded(config: RunConfig, recorded: RunConfig, is_study: bool) -> RunConfig:
+    known = keys_of(type(config.method))
+
+    def is_open(key: str) -> bool:
+        if key == "model.search" and config.model.search is True:  # a trial may have taken its place
+            return is_study or not config.searches
+        if key.startswith("method.") and config.method.kind != recorded.method.kind:
+            return False
+        return key in known and key != "rounds" and value_of(config, key) == known[key].default
+
+    taken = {key: value_of(recorded, key) for key in recorded.decided if is_open(key)}
+    taken["decided"] = tuple(sorted({*config.decided, *taken}))
+    taken["data.reader_options"] = options = recorded.data.reader_options
+    if ReaderOption.UNCHECKED_QUOTES in options and config.data.quotes == UNCHECKED and recorded.data.quotes is True:
+        taken["data.quotes"] = True  # the same in other words
+    return config.with_keys(taken)
