@@ -5,7 +5,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from pathlib import Path
 from typing import Any, cast
 
 import numpy as np
@@ -33,7 +32,6 @@ from goco_mpi.linear.paths.plan import PathPlan, PathScores
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.linear.scored_model import saved_preparation
 from goco_mpi.pieces.sums import Computation
-from goco_mpi.record.fit_directory import path_rules
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -134,9 +132,6 @@ class PenaltyChoice(LinearModel, ABC):
         unit = replace(loss, l2=1.0, l1=1.0).objective(data.n_features, intercept).penalty
         max_rounds = MAX_ITERATIONS if self.max_iter is None else self.max_iter
         of_folds, of_last = (PATH_TOLERANCE, TOLERANCE) if self.tol is None else (self.tol, self.tol)
-        rules = (
-            PathPlan.rules if self.out is None else data.with_first_rank.from_root(self._stored_rules, any_error=True)
-        )
         first = partial(
             PathPlan,
             unit=unit,
@@ -144,7 +139,6 @@ class PenaltyChoice(LinearModel, ABC):
             max_passes=max_rounds,
             range_key="alphas",
             counts_key="weights_are_counts",
-            rules=rules,
             weights_are_counts=self.weights_are_counts,
             held_out_by=self._held_out_by(data),
         )
@@ -181,9 +175,6 @@ class PenaltyChoice(LinearModel, ABC):
     def _final_table(self, table: Array, scores: PathScores) -> Array:
         """Return the parameters of the model, given those of the fit to all rows."""
         return table
-
-    def _stored_rules(self) -> int:
-        return path_rules(Path(str(self.out))) or PathPlan.rules
 
     def _held_out_by(self, data: FitInput) -> str | None:
         """Return the meaning of the fold keys, unless a splitter takes the groups."""

@@ -137,7 +137,7 @@ class RidgeCV(_RegressionChoice):
     def _plan(self, data: FitInput, loss: LinearLoss, first: partial[PathPlan]) -> PathPlan:
         strengths, _ = falling(checked_values("alphas", self.alphas))
         first = partial(first, l1_ratios=(0.0,), strengths=strengths, is_per_weight=False, name="alpha")
-        if self.cv is not None or first.keywords["rules"] == 1:
+        if self.cv is not None:
             return first(self._folds(data), **self._criterion(data, self.scoring, CRITERIA))
         plan = first(spread_folds(None), **self._criterion(data, self.scoring, CRITERIA | {None: "loss"}))
         if data.whole is None or self._has_own_folds(data):

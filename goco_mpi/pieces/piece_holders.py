@@ -79,12 +79,10 @@ class PieceHolders:
         0: as many as `default_n_groups` returns.
     ranks_per_node : int
         Successive ranks that share a node.
-        A standby holder is on another node than the owner, if half of the others are.
-    spreads_nodes : bool
-        Whether the copies of a node's pieces are dealt out over all other nodes. Otherwise its ranks all begin with the
-        first rank of the next node, as in experiments of edition 1.
+        A standby holder is on another node than the owner, if half of the others are. The copies of a node's pieces
+        are dealt out over all other nodes.
     nodes : tuple of int
-        The node of each rank, in any order. If given, it replaces the two attributes before it.
+        The node of each rank, in any order. If given, it replaces ``ranks_per_node``.
     deal : Deal or None
         None: equal parts.
     slowness : mapping of int to float
@@ -104,7 +102,6 @@ class PieceHolders:
     copies: int = 2
     n_groups: int = 0
     ranks_per_node: int = 1
-    spreads_nodes: bool = True
     nodes: tuple[int, ...] = ()
     deal: Deal | None = None
     slowness: Mapping[int, float] = field(default_factory=dict, compare=False)
@@ -281,7 +278,7 @@ class PieceHolders:
 
     @cached_property
     def _holders(self) -> list[list[int]]:
-        if self.deal or self.nodes or (self.spreads_nodes and 1 < self.ranks_per_node < self.n_ranks):
+        if self.deal or self.nodes or 1 < self.ranks_per_node < self.n_ranks:
             return self._spread_over_nodes()
         found = []
         for owner in range(self.n_ranks):
@@ -349,7 +346,7 @@ class PieceHolders:
         place = group.index(owner)
         others = [rank for rank in (*group[place + 1 :], *group[:place]) if rank not in self.spares]
         elsewhere = [rank for rank in others if self._node_of[rank] != self._node_of[owner]]
-        if (self.spreads_nodes or self.nodes) and len(elsewhere) < self.copies - 1:
+        if len(elsewhere) < self.copies - 1:
             return others
         return elsewhere if 2 * len(elsewhere) >= len(others) else others  # a few ranks would have too many copies
 

@@ -143,15 +143,6 @@ def reader_options(out: Path) -> tuple[ReaderOption, ...]:
     return ()
 
 
-def path_rules(out: Path) -> int | None:
-    """Return the rules with which the path of the fit in a directory has begun, if there is one."""
-    with contextlib.suppress(InputError, OSError):  # `begin` reports that
-        if _has_progress(out):
-            record = read(out)
-            return (record.path or {}).get("rules", None if "weights_are_counts" in record.parameters else 1)
-    return None
-
-
 def earlier_fit(out: Path, record: FitRecord) -> FitRecord | None:
     """Return the record in a directory, if its fit has made progress. The caller compares the values of the rows.
 

@@ -5,5 +5,5 @@ held-out row has the weight 0, so that no rows are copied. Each piece finds its 
 fold trains on a class that it lacks with a tiny weight, so that its intercept has an optimum.
 
 A path never ends early, as the held-out loss can have several minima. The short search does, since it is a default and
-must cost about as much as one fit. Raise ``path.rules`` when folds or default strengths change.
+must cost about as much as one fit.
 """

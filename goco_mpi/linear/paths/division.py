@@ -77,7 +77,7 @@ def divide(problem: Problem, plan: PathPlan) -> Sums[tuple[Division, Array]]:
     ArgumentError
         If a fold has no rows.
     """
-    n_folds, has_classes = plan.folds.n_folds, plan.follows_data and not problem.objective.is_regression
+    n_folds, has_classes = plan.folds.n_folds, not problem.objective.is_regression
     n_classes = max(problem.objective.n_outputs, 2) if has_classes else 1
 
     def by_class(rows: WeightedRows) -> Array:
@@ -95,7 +95,7 @@ def divide(problem: Problem, plan: PathPlan) -> Sums[tuple[Division, Array]]:
     division = Division(tuple(class_ends.sum(axis=1).tolist()))
     if plan.held_out_by:
         division = replace(division, cuts=(yield from _cuts(problem, plan)))
-    elif plan.follows_data:
+    else:
         divides_counts, notices = yield from treatment_of_weights(problem, plan)
         by_classes = has_classes and isinstance(plan.folds, SpreadFolds)
         division = Division(division.ends, None, divides_counts, class_ends if by_classes else None, None, notices)

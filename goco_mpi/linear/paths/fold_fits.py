@@ -71,8 +71,6 @@ def _scored(
     loss, score = yield from held_out_scores(held_out, model, "loss" if plan.scorer else plan.criterion)
     if plan.scorer and parts is not None and not np.isnan(loss):
         score = plan.scorer(parts, model)
-    if plan.criterion == "r2" and np.isnan(score) and not plan.follows_data:  # like the stored scores of its fold
-        score = float(not loss)
     unfinished = f"One has not converged in {plan.max_passes:g} iterations."
     doubt = unfinished if solution.ending is None else solution.ending.warning
     n_nonzero = np.count_nonzero(solution.params[: len(model) - held_out.intercept * held_out.objective.n_outputs])

@@ -10,7 +10,7 @@ from goco_mpi.pieces.sums import Sum, Sums, agreed
 from goco_mpi.pieces.terms import Term
 
 L2_RANGE = 1e4, 1e-4
-"""The ends of an L2 path with ``path.rules = 1``, beside the sum of the losses: scikit-learn's C from 1e-4 to 1e4."""
+"""The ends of an L2 path if a constant fits all rows, beside the summed loss: scikit-learn's C from 1e-4 to 1e4."""
 MIN_DEPTH, OF_MEDIAN = 1e-3, 0.1
 """An L1 path goes to this part of its first strength, and of the strength at which half of the columns are in use."""
 FREE_OF_L1, FREE_OF_L2 = 0.3, 0.01
@@ -28,7 +28,7 @@ def strengths_of(problem: Problem, plan: PathPlan) -> Sums[tuple[Array, Array | 
     """
     problem, ratios = problem.with_objective(plan.penalised(problem.objective, 1.0, 1.0)), np.array(plan.l1_ratios)
     columns = yield from measure_columns(problem)  # it also refuses values that no fold would train on
-    curvatures, noise = (yield from _curvatures(problem, columns, plan.unit)) if plan.follows_data else ((), 0.0)
+    curvatures, noise = yield from _curvatures(problem, columns, plan.unit)
     ends = np.tile(np.divide(L2_RANGE, columns.n_rows if plan.is_mean else 1.0), (len(ratios), 1))
     landmarks, needed = None, np.full(len(ratios), np.inf)
 
