@@ -12,12 +12,13 @@ import time
 from pathlib import Path
 
 import numpy as np
+from experiment_tables import plain
 
 from goco_mpi.config.reading import parse_config
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.flatten import flatten
 
-TABLES = {"rounds": 5, "method": {"kind": "goco"}}
+TABLES = plain({"rounds": 5, "method": {"kind": "goco"}})
 CONFIG = parse_config(TABLES)
 
 

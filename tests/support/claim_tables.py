@@ -5,6 +5,7 @@ import pandas as pd
 from newton_oracle import newton
 
 from goco_mpi.config.reading import parse_config
+from goco_mpi.data.decisions import decided
 from goco_mpi.record.run_directory import write_run
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
@@ -29,7 +30,8 @@ def simulated(directory, table, data, model, **tables):
     """Write the table and the directory of a run on it; return that directory and the outcome."""
     if table is not None:
         table.to_csv(directory / "t.csv", index=False)
-    config = parse_config({"data": {"source": str(directory / "t.csv"), **data}, "model": model, **tables})
+    data, model = {"source": str(directory / "t.csv"), **data}, {"search": False, "scaled_penalty": False, **model}
+    config = decided(parse_config({"data": data, "model": model, **tables}), is_study=True)
     outcome = simulate_experiment(config, 3)
     write_run(directory / "run", config, {"n_ranks": 3}, outcome, force=True)
     return directory / "run", outcome

@@ -18,9 +18,8 @@ from goco_mpi.record import fit_directory
 
 HOST, LIMIT_S, HANG_S = socket.gethostname(), 3, 90
 EXPERIMENT = """
-edition = 2
 data = {{source = "rows.csv", target = "y", test_fraction = {test_fraction}, intercept = false}}
-model = {{kind = "logistic", l2 = 0.00125}}
+model = {{kind = "logistic", l2 = 0.00125, scaled_penalty = false}}
 """
 COMMANDS = {
     "lbfgs": "",

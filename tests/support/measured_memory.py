@@ -25,7 +25,7 @@ from benchmarks.peer_programs.job_tables import write_clicks
 BIN = Path(sys.executable).parent
 CASES = {
     "clicks": ("clicks.csv", []),
-    "clicks, edition 1": ("clicks.csv", ["edition=1", "model.l2=1e-4"]),
+    "clicks, one fit": ("clicks.csv", ["model.l2=1e-4", "model.refit=false"]),
     "clicks, gossip": ("clicks.csv", ["method.kind=goco", "rounds=5"]),
     "small": ("small.csv", []),
     "one row group": ("dense.parquet", []),

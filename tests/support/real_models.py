@@ -56,7 +56,7 @@ def fitted(case, frame, **parameters):
 def experiment(case, source, errors, **tables):
     data = {"source": str(source), "target": case.target, **case.roles, **tables.pop("data", {})}
     model = {"kind": case.kind, "l2": 0.0, "standard_errors": errors}
-    return {"edition": 3, "data": data, "model": model, "path": {"weights_are_counts": False}, **tables}
+    return {"data": data, "model": model, "path": {"weights_are_counts": False}, **tables}
 
 
 def glm(kind, x, y, errors, weights=None, offset=None):

@@ -110,7 +110,8 @@ def trained(case, folder, solver=None):
     else:
         np.savez(path, features=case.features, targets=case.targets)
     data = {"source": str(path), "intercept": case.intercept, "test_fraction": 0.0, "shards": 3}
-    model = {"kind": "logistic" if case.logistic else "least_squares", "l2": case.penalty / len(case.targets)}
+    kind = "logistic" if case.logistic else "least_squares"
+    model = {"kind": kind, "l2": case.penalty / len(case.targets), "scaled_penalty": False}
     if solver == "goco":
         n_ranks = min(len(case.targets), 2 + len(case.targets) % 19)
         inject = {"kind": "bernoulli", "probability": 0.3, "message_loss": 0.2}
