@@ -51,7 +51,6 @@ class LossToSocket(Observer):
 
 if __name__ == "__main__":
     config = {
-        "edition": 4,
         "rounds": 100,
         "data": {"source": "breast_cancer", "shards": 8, "standardize": True},
         "model": {"kind": "logistic", "l2": 1e-2},

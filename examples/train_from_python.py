@@ -11,7 +11,6 @@ from mpi4py import MPI
 import goco_mpi
 
 config = {
-    "edition": 4,
     "rounds": 500,
     "data": {"source": "breast_cancer", "shards": 8, "partition": "by_label", "standardize": True},
     "model": {"kind": "logistic", "l2": 1e-2},
