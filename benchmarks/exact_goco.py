@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
-from benchmarks.gossip import SLOW, WORK_S, Tables, run_all
+from benchmarks.gossip import LBFGS, LOGISTIC, SLOW, WORK_S, Tables, run_all
 from benchmarks.measuring import Row, Setup, figure
 from benchmarks.real_tables import rdatasets
 from benchmarks.stalls import Stalls, random_stalls, time_to
@@ -34,13 +34,13 @@ def data_sets(setup: Setup) -> Iterator[dict[str, Tables]]:
     if setup.a9a is None:
         raise InputError("This benchmark needs the data set a9a: --a9a FILE.")
     common = {"test_fraction": 0.0, "partition": "by_label"}
-    found: dict[str, Tables] = {"a9a": {"data": {"source": str(setup.a9a), **common}, "model": {"kind": "logistic"}}}
+    found: dict[str, Tables] = {"a9a": {"data": {"source": str(setup.a9a), **common}, "model": LOGISTIC}}
     with tempfile.TemporaryDirectory() as directory:
         for name, (package, item, target, model) in TABLES.items():
             frame, path = rdatasets().data(package, item).dropna(subset=target), Path(directory, f"{name}.csv")
             frame.drop(columns="rownames").to_csv(path, index=False)
             data = {"source": str(path), "target": target, **common}
-            found[name] = {"data": data, "model": {"kind": model, "l2": 1.0 / len(frame)}}
+            found[name] = {"data": data, "model": {"kind": model, "l2": 1.0 / len(frame), "scaled_penalty": False}}
         yield found
 
 
@@ -52,7 +52,7 @@ def experiment(data: Tables, kind: str, copies: int = 2, **tables: object) -> Ta
 
 def target_loss(data: Tables) -> float:
     """Return the loss at a remaining error of `GAP`."""
-    history = simulate_experiment(parse_config({**data, "rounds": 1000}), 1).history
+    history = simulate_experiment(parse_config({**data, "method": LBFGS, "rounds": 1000}), 1).history
     return float(history[-1]["loss"] + GAP * (history[0]["loss"] - history[-1]["loss"]))
 
 

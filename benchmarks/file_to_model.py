@@ -21,6 +21,7 @@ import numpy as np
 from benchmarks import peers
 from benchmarks.large_node import N_CORES, Projection
 from benchmarks.measuring import Row, Setup, figure
+from goco_mpi.config.toml_text import inline
 from goco_mpi.errors import InputError, RunError, check_range
 
 REPEATS = 3
@@ -118,9 +119,10 @@ class Job:
         return ["run", self.folder / "job.toml", "--out", self.folder / "run", "--force", "--quiet"]
 
     def goco(self) -> Steps:
-        """Train with the experiment that ``goco init`` writes, in one rank."""
-        init = self._goco("init", self.train, f"--target={self.setup.target}", out="job.toml")
-        return {"init": init, "run": self._goco(*self._training)}
+        """Train in one rank, with an experiment that only names the table and its target."""
+        data = {"source": str(self.train), "target": self.setup.target}
+        (self.folder / "job.toml").write_text(f"data = {inline(data)}\n")
+        return {"run": self._goco(*self._training)}
 
     def vowpal_wabbit(self) -> Steps:
         """Convert the table, and learn in one pass."""

@@ -17,7 +17,9 @@ GAP = 1e-3
 WORK_S, PADDED_S = 0.02, 0.08
 """Time of a gradient on one copy of a rank's rows: simulated, and on real ranks, which sleep for most of it."""
 GOCO = {"kind": "goco", "preconditioned": True}
-LBFGS = {"kind": "lbfgs"}
+LBFGS = {"kind": "lbfgs", "tolerance": 1e-7}
+LOGISTIC = {"kind": "logistic", "search": False, "scaled_penalty": False}
+"""As ``LogisticRegression(C=1)`` of scikit-learn."""
 SLOW = {"kind": "slow", "ranks": [3], "factor": 10.0}
 CLUSTERS: dict[str, Tables] = {
     "no slow rank": {},
@@ -35,7 +37,7 @@ def experiment(source: str, method: Tables, copies: int, partition: str = "iid",
     return {
         "rounds": 100,
         "data": {"source": source, "test_fraction": 0.0, "partition": partition},
-        "model": {"kind": "logistic"},
+        "model": LOGISTIC,
         "method": method,
         "placement": {"replication": copies},
         "simulate": {"gradient_s": WORK_S},

@@ -61,7 +61,8 @@ def _config(source: Path, targets: Path | None) -> RunConfig:
     data = {"source": str(source), "shards": N_SHARDS, "partition": "in_order", "test_fraction": 0.0}
     if targets is not None:
         data["target"] = str(targets)
-    return parse_config({"data": data, "model": {"kind": "least_squares"}, "topology": {"kind": "complete"}})
+    model = {"kind": "least_squares", "search": False, "scaled_penalty": False}
+    return parse_config({"data": data, "model": model, "topology": {"kind": "complete"}})
 
 
 def _goco_s(config: RunConfig) -> float:

@@ -138,7 +138,8 @@ def light_experiment(rounds: int, **stragglers: Any) -> RunConfig:
     return parse_config(
         {
             "rounds": rounds,
-            "data": {"partition": "by_label", "standardize": True},
+            "data": {"source": "digits", "partition": "by_label", "standardize": True},
+            "model": {"kind": "softmax", "search": False},
             "method": {"kind": "goco"},
             "placement": {"replication": 3},
             "inject": {"kind": "slow", "work_s": 0.01, **stragglers},

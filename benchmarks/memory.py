@@ -83,7 +83,7 @@ def beyond_data(session: Session, n_samples: int, n_features: int, rounds: int) 
         {
             "rounds": rounds,
             "data": {**data, "shards": 2 * session.size, "test_fraction": 0.0},
-            "model": {"kind": "least_squares"},
+            "model": {"kind": "least_squares", "scaled_penalty": False},
             "placement": {"replication": min(2, session.size)},
             "method": {"kind": "push_pull"},
             "record": {"every": rounds},

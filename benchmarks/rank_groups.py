@@ -123,7 +123,7 @@ def _simulate(n_ranks: int, slow: list[int], n_rounds: int, **costs: str) -> tup
             "intercept": False,
             "synthetic": {"n_samples": 7 * n_ranks, "n_features": LENGTH, "condition_number": 1e4},
         },
-        "model": {"kind": "logistic", "l2": 1e-7},
+        "model": {"kind": "logistic", "l2": 1e-7, "scaled_penalty": False},
         "method": {"kind": "lbfgs", "tolerance": 1e-14},
         "simulate": {"gradient_s": GRADIENT_S, "latency_s": 2e-5, "overhead_s": 3e-6, "bytes_per_s": 1.25e9, **costs},
         "record": {"every": 1},

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
 
 BARE = "import numpy; from mpi4py import MPI"
-EXPERIMENT = '[data]\nsource = "synthetic_classification"\n'
+EXPERIMENT = 'data.source = "synthetic_classification"\nmodel = {kind = "softmax", refit = false}\n'
 """Each rank makes its own samples, as it would read them from a large file."""
 MAX_RATIO = 2.0
 

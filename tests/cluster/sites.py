@@ -21,6 +21,7 @@ from slurm import Slurm
 from goco_mpi.cli.main import main
 
 STANDINS = Path(__file__).with_name("standins")
+EXPERIMENT = 'data.source = "breast_cancer"\nmodel.search = false\nrounds = 3\n'
 LIMIT_S = 180.0
 NOTE_VARIABLES = '[ "$1" != run ] || env -0 >"$PWD/variables.$(hostname).$$"\nexec '
 
@@ -43,7 +44,7 @@ class Site:
         with (self.place / "site.sh").open("a") as file:
             file.writelines(f"{line}\n" for line in lines)
 
-    def write_script(self, options: str, experiment: str = 'data.source = "breast_cancer"\nrounds = 3\n') -> str:
+    def write_script(self, options: str, experiment: str = EXPERIMENT) -> str:
         """Write ``e.toml`` and its batch script, and return the name of the script."""
         (self.place / "e.toml").write_text(experiment)
         script = io.StringIO()

@@ -6,6 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import watched
+from experiment_tables import plain
 from watched import Window
 
 from benchmarks import faults
@@ -17,7 +18,7 @@ pytestmark = pytest.mark.cluster
 
 def test_gradients_and_vectors_in_a_window_are_counted_once(tmp_path: Path) -> None:
     config = {"rounds": 20, "record": {"timeline": True}, "inject": {"kind": "bernoulli", "probability": 0.5}}
-    result = train(config, out=tmp_path / "run")
+    result = train(plain(config), out=tmp_path / "run")
     run = watched.read(tmp_path / "run")
     always = Window(0.0, np.inf)
     assert 0 < result.ranks[0]["gradients"] < 20

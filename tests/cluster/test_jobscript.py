@@ -27,6 +27,7 @@ ranks = 4
 mode = "mpi"
 [base]
 rounds = 5
+data.source = "synthetic"
 [grid]
 seed = [0, 1, 2]
 """
@@ -132,7 +133,7 @@ REFUSED: dict[str, tuple[str, list[str]]] = {
 
 @pytest.mark.parametrize("name", REFUSED)
 def test_invalid_option_is_refused(here: Path, capsys: pytest.CaptureFixture[str], name: str) -> None:
-    (here / "digits.toml").write_text("rounds = 5\n")
+    (here / "digits.toml").write_text('data.source = "digits"\n')
     (here / "simulated.toml").write_text(SWEEP.replace('"mpi"', '"simulate"'))
     (here / "one.toml").write_text(SWEEP.replace("[0, 1, 2]", "[0]"))
     (here / "twice.toml").write_text(SWEEP.replace("[0, 1, 2]", "[0, 1, 1]"))

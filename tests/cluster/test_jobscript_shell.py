@@ -196,7 +196,7 @@ SERIES = {
 @pytest.mark.parametrize("name", SERIES)
 def test_the_runs_of_a_job_follow_each_other(shell, name):
     Path("synthetic.toml").write_text(SWEEP.format('data.source = "synthetic"'))
-    Path("slow.toml").write_text(SWEEP.format('inject = {kind = "slow", work_s = 0.5}'))
+    Path("slow.toml").write_text(SWEEP.format('data.source = "synthetic"\ninject = {kind = "slow", work_s = 0.5}'))
     shell.replace(goco='[ "${!#}" = 1 ] && echo second')  # names the member
     words, expected = SERIES[name]
     assert shell.run("slurm", *words.split(), SLURM_ARRAY_JOB_ID="16", SLURM_ARRAY_TASK_ID="1")[0] == 0

@@ -388,7 +388,7 @@ def act_and_fail(members, action):
 
 method, out = sys.argv[1:]
 experiment = {"rounds": 50, "data": {"source": "diabetes", "standardize": True}, "placement": {"replication": 2}}
-experiment |= {"model": {"kind": "least_squares", "l2": 1.0}, "method": json.loads(method)}
+experiment |= {"model": {"kind": "least_squares", "l2": 1.0, "refit": False}, "method": json.loads(method)}
 calm = train(experiment)
 if MPI.COMM_WORLD.rank < 2:
     together = Members.together
@@ -523,7 +523,7 @@ def fail_at(here):
 
 fail_at("start")
 if place == "run":
-    experiment = {"rounds": 10**9, "data": {"source": "diabetes"}, "model": {"kind": "least_squares"}}
+    experiment = {"rounds": 10**9, "data": {"source": "diabetes"}, "model": {"search": False}}
     train(experiment | {"method": {"kind": "goco"}}, callback=lambda *_: fail_at("run"))
 if place == "loop":
     with partial_mean(np.zeros(1)) as means:
@@ -580,7 +580,7 @@ def noted(seconds):
         os.write(1, f"{seconds}\\n".encode())
     sleep(seconds)
 
-train({"rounds": 2})
+train({"rounds": 2, "data": {"source": "synthetic"}})
 MPI.COMM_WORLD.gather(None, root=0)
 if rank == 0:
     os.kill(os.getpid(), 9)
@@ -599,7 +599,7 @@ LATE_END = """
 import os, sys, time
 from goco_mpi import Ridge, train
 
-train({"rounds": 2})
+train({"rounds": 2, "data": {"source": "synthetic"}})
 if os.environ["PMIX_RANK"] == "1":
     time.sleep(1.0)  # the others are at their exit, or in their fit
     exec(sys.argv[1])
@@ -627,7 +627,7 @@ from goco_mpi import train
 from goco_mpi.mpi.start import MPI
 
 world, (others, end) = MPI.COMM_WORLD, sys.argv[1:]
-train({"rounds": 2})
+train({"rounds": 2, "data": {"source": "synthetic"}})
 pids = world.allgather(os.getpid())
 if others == "killed" and world.rank:
     os.kill(os.getpid(), signal.SIGKILL)
@@ -639,6 +639,7 @@ if others != "killed":
             os.kill(os.getpid(), signal.SIGSTOP)
 
     experiment = {"rounds": 50, "method": {"kind": "goco"}, "placement": {"replication": 2}}
+    experiment |= {"data": {"source": "digits"}, "model": {"kind": "softmax", "search": False}}
     train(experiment | {"stop": {"shutdown_s": 2.0}}, callback=freeze)
 if others in ("waking", "woken"):
     os.kill(pids[1], signal.SIGCONT)
@@ -658,7 +659,8 @@ def test_the_last_rank_of_a_program_gives_the_job_its_exit_code(fault_tolerant_p
 
 
 def test_ranks_that_all_raise_an_error_end_the_job(fault_tolerant_python):
-    done = run_program(fault_tolerant_python, 3, "from goco_mpi import train; train({'rounds': 2}); 1 / 0")
+    program = "from goco_mpi import train; train({'rounds': 2, 'data': {'source': 'synthetic'}}); 1 / 0"
+    done = run_program(fault_tolerant_python, 3, program)
     assert (done.returncode, "ZeroDivisionError" in done.stderr) == (1, True), done.stderr
 
 
@@ -666,7 +668,7 @@ OWN_CODE = """
 import os, sys, time
 from goco_mpi import train
 
-train({"rounds": 2})
+train({"rounds": 2, "data": {"source": "synthetic"}})
 if os.environ["PMIX_RANK"] == "1":
     sys.exit(3)
 time.sleep(600)
@@ -716,6 +718,7 @@ def fail(*_):
         os.kill(os.getpid(), number)
 
 experiment = {"rounds": 50, "method": {"kind": "goco"}, "placement": {"replication": 3}, "stop": {"shutdown_s": 3.0}}
+experiment |= {"data": {"source": "digits"}, "model": {"kind": "softmax", "search": False}}
 os.write(1, f"{train(experiment, callback=fail).fun}\\n".encode())
 """
 

@@ -20,6 +20,10 @@ rounds = 60
 [data]
 source = "digits"
 shards = 8
+[model]
+search = false
+scaled_penalty = false
+refit = false
 [method]
 kind = "goco"
 [placement]

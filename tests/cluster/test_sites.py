@@ -110,7 +110,8 @@ def test_a_container_sees_the_data_and_the_output(open_site, tmp_path):
     shutil.copy(STANDINS / "apptainer", tmp_path / "bin")
     site.add_to_prologue(f"export HIDDEN={shlex.quote(str(scratch))}")
     (scratch / "base" / "b.toml").write_text(
-        f"rounds = 3\ndata = {{source = '{scratch}/links/newest/*.csv', target = 'y'}}\nmodel.kind = 'least_squares'\n"
+        f"rounds = 3\ndata = {{source = '{scratch}/links/newest/*.csv', target = 'y'}}\n"
+        "model = {kind = 'least_squares', search = false}\n"
         f"method.kind = 'goco'\ntopology = {{kind = 'matrix', matrix = '{scratch}/graph/w.txt'}}\n"
     )
     sweep = "base = '../scratch/base/b.toml'\nranks = 3\nmode = 'mpi'\ngrid.seed = [1, 2]\n"

@@ -13,6 +13,7 @@ ENDLESS = """\
 rounds = 1000000
 method.kind = "goco"
 data.source = "breast_cancer"
+model.search = false
 inject = {kind = "delays", work_s = 0.02}
 checkpoint.every = 5
 """

@@ -134,7 +134,7 @@ def test_goco_is_scored_on_rows_that_it_has_not_seen(setup: Setup, tmp_path: Pat
     job.write("given", str(path))
     train, new = (getattr(polars, f"read_{ending}")(file) for file in (job.train, job.new))
     assert (len(train), sorted([*train["x"], *new["x"]])) == (1778, sorted(x))
-    assert list(job.goco()) == ["init", "run"]
+    assert list(job.goco()) == ["run"]
     best = log_loss(new["late"], expit(2 * new["x"].to_numpy()))
     assert job.log_loss("goco") == pytest.approx(best, abs=0.02)
 

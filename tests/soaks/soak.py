@@ -160,7 +160,7 @@ def _draw_tables(rng: np.random.Generator, n_ranks: int) -> Tables:
         "seed": int(rng.integers(2**31)),
         **end,
         "data": {"source": DATA, "standardize": True, "shards": int(rng.integers(1, 25))},
-        "model": {"kind": "logistic", "l2": L2},
+        "model": {"kind": "logistic", "l2": L2, "refit": False},
         "topology": {
             "kind": str(rng.choice(kinds)),
             "degree": int(rng.integers(1, n_ranks)),

@@ -56,7 +56,7 @@ def work(kind, name, node, out):
         experiment = {
             "rounds": ROUNDS,
             "data": {"source": f"rows{seed}.npz", "test_fraction": 0.0, "intercept": False},
-            "model": {"kind": "least_squares", "l2": l2},
+            "model": {"kind": "least_squares", "l2": l2, "scaled_penalty": False},
             "method": {"kind": "allreduce", "learning_rate": RATE},
             "checkpoint": {"every": 7},
         }

@@ -101,8 +101,8 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
             data = {"source": path, "target": "y", "weights": "weight"}
             if kills or rng.random() < 0.7:
                 data |= {"test_fraction": 0.0, "partition": str(rng.choice(["in_order", "iid"]))}
-                model = {"kind": "logistic", "l2": L2}
-                found = goco_mpi.train({"edition": int(rng.integers(1, 3)), "data": data, "model": model}).x[:-1]
+                model = {"kind": "logistic", "l2": L2, "scaled_penalty": False}
+                found = goco_mpi.train({"data": data, "model": model}).x[:-1]
             else:
                 del data["target"]
                 found = goco_mpi.LogisticRegression(C=strength, tol=1e-8).fit(data, "y").coef_[0]

@@ -41,7 +41,7 @@ def experiment(rng: np.random.Generator, n_ranks: int, is_wide: bool) -> dict[st
     return {
         "seed": int(rng.integers(2**31)),
         "data": data,
-        "model": model,
+        "model": model | {"refit": False, "scaled_penalty": False},
         "method": {"kind": "lbfgs", "tolerance": 1e-4 if is_wide else 1e-7},
         "inject": {"work_s": float(rng.choice([0.0, 1e-3, 5e-3])), **(slow if rng.random() < 0.5 else delays)},
     }
