@@ -28,14 +28,14 @@ def first_answer[T](session: Session, compute: Callable[[], T], can_help: Callab
     if session.size == 1:
         return session.from_root(compute)
     helper = next((rank for rank, host in enumerate(session.hosts) if host != session.hosts[0]), session.size - 1)
-    own, is_over = Future[T](), threading.Event()
+    own, is_over, is_root = Future[T](), threading.Event(), session.root
 
     def answer() -> None:
         try:
-            if session.root or (not is_over.wait(delay_s) and can_help()):
+            if is_root or (not is_over.wait(delay_s) and can_help()):
                 own.set_result(compute())
         except BaseException as error:
-            if session.root:
+            if is_root:
                 own.set_exception(error)
 
     if takes_part := session.rank in (0, helper):
