@@ -63,7 +63,8 @@ class ModelConfig(Table, frozen=True):
     l2: Annotated[Number, NOT_NEGATIVE] | None = None
     """Strength of the L2 regularisation: l2 / 2 times the sum of the squared parameters, without the intercept, is
     added to the mean loss. Default: that of ``search``, or else 1 / number of training samples, as C = 1 in
-    scikit-learn. It is 0 with ``l1``, for ``least_squares``, and for other regressions without categories."""
+    scikit-learn. Without a search it is 0 with ``l1``, for ``least_squares``, and for other regressions without
+    categories."""
     l1: Annotated[Number, NOT_NEGATIVE] = 0.0
     """Strength of the L1 penalty, which sets coefficients to exactly 0: l1 times the sum of their absolute values is
     added to the mean loss. It needs the method ``lbfgs``."""
@@ -74,7 +75,8 @@ class ModelConfig(Table, frozen=True):
     search: bool | Literal["auto"] = "auto"
     """Choose ``l2`` in a few fits, on held-out training rows. A penalty or ``path.penalty`` replaces the search. With
     ``"auto"``, the run searches if the penalty matters, but not for generated data, or beside ``stop.target_loss`` or
-    ``standard_errors``. Gossip and studies search on a sample, before their rounds."""
+    ``standard_errors``. Gossip, studies, and ``"auto"`` beside given ``rounds`` search on a sample, before their
+    rounds."""
     refit: bool | None = None
     """Score a fit to the training rows on the test rows, and then go on to fit all rows. Default: true.
     Other methods than ``lbfgs``, simulations and sweeps have one fit, to the training rows."""
