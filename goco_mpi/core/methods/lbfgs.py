@@ -26,8 +26,8 @@ class LbfgsOptions(MethodOptions, frozen=True):
 
     tolerance: Annotated[Number, POSITIVE] | Auto = AUTO  # type: ignore[assignment]
     """The run ends when the estimated remaining error is the square of this fraction of the loss. With an objective of
-    your own: when the norm of the gradient has fallen to this fraction of the first one. ``"auto"`` is 1e-7 below 100,000
-    rows. On more rows it ends earlier, far below the statistical error."""
+    your own: when the norm of the gradient has fallen to this fraction of the first one. ``"auto"`` is 1e-7 below
+    100,000 rows. On more rows it ends earlier, far below the statistical error."""
 
 
 @dataclass
