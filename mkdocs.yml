@@ -102,7 +102,6 @@ nav:
       - Python: reference/python.md
       - The core: reference/core.md
       - Records: reference/records.md
-      - Rules of earlier releases: earlier-releases.md
       - Glossary: glossary.md
   - Evidence:
       - Performance: performance.md

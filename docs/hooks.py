@@ -103,7 +103,7 @@ def _row(name: str, key: Key, meaning: str) -> Row:
     return Row(
         name=name,
         type=", ".join(f"`{value}`" for value in names) or " or ".join(WORDS[kind] for kind in kinds),
-        default="" if key.default is None or key.default is msgspec.NODEFAULT else toml(key.default),
+        default="" if key.default in (None, "", msgspec.NODEFAULT) else toml(key.default),
         unit=" ".join(units),
         meaning=meaning,
         condition=f"Only with `{key.needs_key}` = {values}." if key.needs_key else "",
@@ -139,6 +139,9 @@ def keys_page() -> str:
         "",
         "All keys with their types, defaults and units. The file is TOML. `--set KEY=VALUE` changes a key from the",
         "command line. Leave a key out to have its default. Wrong values are refused before the first round.",
+        "",
+        "Only `data.source` is required. If the column of defaults is empty, the key is off, or its meaning has the",
+        "default. [The run decides](../../docs/data.md#what-the-run-decides) some keys from the data.",
     ]
     kinds, shared = method_kinds(), shared_options()
     for name, purpose, rows in sections():

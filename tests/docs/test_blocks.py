@@ -60,6 +60,7 @@ seed = [0, 1]
 TABLE = [(i % 7, i % 5 + 2 * (i % 2), ("no", "yes")[i % 2]) for i in range(200)]
 FILES = {
     "train.csv": "age,size,answer\n" + "".join(f"{age},{size},{answer}\n" for age, size, answer in TABLE),
+    "customers.csv": "age,size,left\n" + "".join(f"{age},{size},{answer}\n" for age, size, answer in TABLE),
     "held_out.csv": "age,size,answer\n" + "".join(f"{age},{size},{answer}\n" for age, size, answer in TABLE[::7]),
     "new.csv": "size,age\n" + "".join(f"{size},{age}\n" for age, size, _ in TABLE[:5]),
     "experiment.toml": EXPERIMENT,
@@ -249,7 +250,7 @@ def known_options() -> dict[str, set[str]]:
 def test_page_names_only_existing_commands_options_and_keys(page: str) -> None:
     options, keys = known_options(), set(key_names())
     if page == "CHANGELOG.md":  # it has the upgrade steps for removed keys
-        keys.add("data.table_rules")
+        keys |= {"data.table_rules", "data.loose_forms", "model.searched_l2", "path.rules"}
     unknown = []
     for code in inline_code(page):
         words = code.split()
