@@ -98,7 +98,7 @@ def train(case, out="out"):
     """Train into a directory; return the result of a run, or the estimator."""
     if case.entry.endswith("run"):
         data = case.data | {"standardize": case.entry == "scaled run"}
-        return goco.train({"edition": 3, "data": data, "model": model_keys(case)}, out=out)
+        return goco.train({"data": data, "model": model_keys(case)}, out=out)
     strength, options = STRENGTHS.get(case.penalty, 0.0), {"out": out, "l1_ratio": 1.0 if case.penalty == "l1" else 0.0}
     if case.kind in POWERS:
         return fitted(goco.TweedieRegressor(power=POWERS[case.kind], alpha=strength, **options), case)

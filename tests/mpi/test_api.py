@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from experiment_tables import plain
 from mpi4py import MPI
 from resumed_runs import resumed_in
 from resumption import common_directory
@@ -85,7 +86,7 @@ def test_copies_are_left_out_where_memory_is_small(
 ) -> None:
     comm = MPI.COMM_WORLD
     monkeypatch.setattr(Session, "rank_memory", lambda session: 2_400_000 // session.size)  # for 1.6 MB
-    result = train({"data": {"source": source}, "model": {"kind": "least_squares"}}, comm=comm, verbose=True)
+    result = train(plain({"data": {"source": source}, "model": {"kind": "least_squares"}}), comm=comm, verbose=True)
     assert result.success
     assert sum(row["rows"] for row in result.ranks) == copies * n_train
     said = "goco: each shard is on one rank, as more copies do not fit into the memory of the nodes"
@@ -93,11 +94,11 @@ def test_copies_are_left_out_where_memory_is_small(
 
 
 @pytest.mark.mpi(min_size=3)
-@pytest.mark.parametrize(("edition", "per_node", "copies"), [(1, (64, 64), 3), (2, (2, 1), 2), (2, (1, 2), 3)])
-def test_a_run_keeps_its_copies_on_other_nodes(edition, per_node, copies, tmp_path, monkeypatch) -> None:
+@pytest.mark.parametrize(("per_node", "copies"), [((2, 1), 2), ((1, 2), 3)])
+def test_a_run_keeps_its_copies_on_other_nodes(per_node, copies, tmp_path, monkeypatch) -> None:
     out, results = MPI.COMM_WORLD.bcast(tmp_path / "run"), []
     monkeypatch.setattr("goco_mpi.pieces.piece_holders.STOPPED_TOGETHER", 1 / (MPI.COMM_WORLD.size - 0.5))
-    tables = {"edition": edition, "data": {"source": "digits", "test_fraction": 0.0}, "model": {"kind": "softmax"}}
+    tables = plain({"data": {"test_fraction": 0.0}})
     for rounds, n in zip((2, 4), per_node, strict=True):
         monkeypatch.setattr(MPI, "Get_processor_name", lambda n=n: f"node{MPI.COMM_WORLD.rank // n}")
         results.append(train({**tables, "rounds": rounds, "checkpoint": {"every": 1}}, out=out, resume=True))
@@ -436,7 +437,7 @@ def test_train_reads_an_experiment_file_with_overrides() -> None:
     size = MPI.COMM_WORLD.size
     with Session() as session, common_directory(session) as directory:
         file = directory / "experiment.toml"
-        session.from_root(lambda: file.write_text('topology.kind = "ring"\nplacement.replication = 1\n'))
+        session.from_root(lambda: file.write_text('data.source = "synthetic"\ntopology.kind = "ring"\n'))
         assert train(file, overrides=["rounds=3"], ranks=size).n_rounds == 3
     with pytest.raises(InputError, match="overrides need the path of an experiment file"):
         train(EXPERIMENT, overrides=["rounds=3"])

@@ -50,7 +50,7 @@ def experiment(session, tmp_path, monkeypatch):
     def written(frame, kind="logistic", **model):
         session.from_root(lambda: frame.to_csv("clicks.csv", index=False))
         data = {"source": "clicks.csv", "target": "label", "test_fraction": 0.2}
-        return {"edition": 4, "data": data, "model": {"kind": kind, "search": "auto", **model}}
+        return {"data": data, "model": {"kind": kind, "search": True, **model}}
 
     return written
 
@@ -84,7 +84,7 @@ def sums_of(tables):
 def test_a_large_classifier_ends_near_the_optimum_in_fewer_sums(experiment, kind, n_classes):
     tables = experiment(frame := clicks(n_classes=n_classes), kind)
     result, (alone, sums) = goco.train(tables), sums_of(tables)
-    exact, all_sums = sums_of(tables | {"edition": 3})
+    exact, all_sums = sums_of(tables | EXACT)
     assert result.success and result.path["chosen"] == pytest.approx(alone.path["chosen"], rel=0.1)
     assert 0.0 < result.fun / least_objective(frame, result.path["chosen"]) - 1.0 < 3e-4
     assert exact.path["chosen"] / 3 < result.path["chosen"] < exact.path["chosen"] * 3
@@ -135,10 +135,9 @@ def test_only_a_table_of_categories_is_approximate(session, experiment, monkeypa
     assert "is_approximate" not in goco.train(tables).path
 
 
-def test_a_tolerance_of_the_user_gives_the_bits_of_edition_3_and_the_optimum(experiment):
+def test_a_tolerance_of_the_user_gives_the_optimum(experiment):
     tables = experiment(frame := clicks()) | EXACT
     result = goco.train(tables)
-    assert result.x.tobytes() == goco.train(tables | {"edition": 3}).x.tobytes()
     assert result.fun == pytest.approx(least_objective(frame, result.path["chosen"]), rel=1e-10)
 
 

@@ -26,9 +26,8 @@ FEATURES = RNG.normal(size=(600, 3))
 TARGETS = FEATURES @ [1.0, -2.0, 3.0] + 0.1 * RNG.normal(size=600)
 BEST = np.linalg.lstsq(np.column_stack([FEATURES, np.ones(600)]), TARGETS, rcond=None)[0]
 SUMS = {
-    "edition": 2,
     "data": {"source": "breast_cancer", "standardize": True},
-    "model": {"kind": "logistic", "l2": 1e-4},
+    "model": {"kind": "logistic", "l2": 1e-4, "refit": False},
 }
 
 

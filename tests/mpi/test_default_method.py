@@ -15,6 +15,8 @@ source = "digits"
 standardize = true
 [model]
 kind = "softmax"
+search = false
+refit = false
 [record]
 optimum = true
 """

@@ -7,6 +7,7 @@ import time
 
 import numpy as np
 import pytest
+from experiment_tables import plain
 from frozen_jobs import HOST, LIMIT_S, Job
 
 import goco_mpi
@@ -292,7 +293,7 @@ with goco_mpi.standby_sum(float, range(4), comm=MPI.COMM_WORLD.Split(rank % 2)) 
 @pytest.mark.medium
 @pytest.mark.mpi
 def test_the_result_is_saved_if_the_first_checkpoint_was_deleted(session, tmp_path):
-    out, experiment = session.broadcast(tmp_path) / "out", {"checkpoint": {"every_s": 300}}
+    out, experiment = session.broadcast(tmp_path) / "out", plain({"checkpoint": {"every_s": 300}})
     goco_mpi.train(experiment | {"rounds": 2}, out=out)
     old = list(out.parent.glob("out.checkpoints/checkpoint-*"))
 
@@ -312,4 +313,4 @@ def test_the_result_is_saved_if_the_first_checkpoint_was_deleted(session, tmp_pa
 def test_the_limit_must_be_a_positive_number(monkeypatch, text):
     monkeypatch.setitem(os.environ, "GOCO_SHUTDOWN_S", text)
     with pytest.raises(goco_mpi.InputError, match="GOCO_SHUTDOWN_S must be a number of seconds above 0"):
-        goco_mpi.train({})
+        goco_mpi.train(plain())

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+from experiment_tables import plain, plain_config
 from mpi4py import MPI
 from sklearn.datasets import load_diabetes
 from sklearn.linear_model import Ridge
@@ -12,7 +13,6 @@ from sklearn.preprocessing import scale
 
 from goco_mpi import load_model, minimize, train
 from goco_mpi.config.layout import lay_out
-from goco_mpi.config.reading import parse_config
 from goco_mpi.core.attendance import Attendance
 from goco_mpi.linear.remaining_error import LossChecks
 from goco_mpi.mpi.run.gossip import tolerance_check
@@ -84,7 +84,9 @@ def test_everything_of_a_run_leaves_a_frozen_rank_out(kind, frozen, until, tmp_p
 def test_a_warm_start_from_a_checkpoint_leaves_it_out(tmp_path):
     folder, wait = WORLD.bcast(tmp_path), standing_still(1, 40)
     method = {"kind": "goco", "gradient_deadline_s": np.inf, "message_deadline_s": 0.2, "tolerance": 1e-9}
-    tables = {"data": {"source": "diabetes", "standardize": True}, "model": {"kind": "least_squares"}, "rounds": 41}
+    tables = plain(
+        {"data": {"source": "diabetes", "standardize": True}, "model": {"kind": "least_squares"}, "rounds": 41}
+    )
     result = train({**tables, "method": method, "checkpoint": {"every": 1000}}, out=folder / "run", callback=wait)
     params = resumable.mean_params(checkpoint_files.directory_of(folder / "run"))
     assert 1 in result.left_out
@@ -94,7 +96,7 @@ def test_a_warm_start_from_a_checkpoint_leaves_it_out(tmp_path):
 def test_the_check_of_the_tolerance_leaves_it_out(session, monkeypatch):
     is_frozen, points = session.rank == 1, []
     monkeypatch.setattr(tolerance_check, "_loss", lambda context, shard, point, *_: points.append(point) or 1.0)
-    layout = lay_out(parse_config({"method": {"kind": "goco"}}), session.size)
+    layout = lay_out(plain_config({"method": {"kind": "goco"}}), session.size)
     check = ToleranceCheck(session, session.comm.plain.Dup(), layout, 0.1, np.zeros(2))
     rank = SimpleNamespace(
         round=100,

@@ -215,6 +215,6 @@ def test_the_variable_replaces_defaults_but_no_keys(tmp_path, monkeypatch, keys,
 
     monkeypatch.setattr(Members, "close", note_limits)
     monkeypatch.setenv("GOCO_SHUTDOWN_S", "600")
-    (path := tmp_path / "experiment.toml").write_text(f"rounds = 1\n[stop]\n{keys}")
+    (path := tmp_path / "experiment.toml").write_text(f'rounds = 1\ndata.source = "synthetic"\n[stop]\n{keys}')
     goco_mpi.train(path)
     assert found == [expected]

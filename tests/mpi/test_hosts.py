@@ -5,10 +5,10 @@ import json
 import freezing_rank
 import numpy as np
 import pytest
+from experiment_tables import plain, plain_config
 from frozen_jobs import Job
 
 import goco_mpi
-from goco_mpi.config.reading import parse_config
 from goco_mpi.mpi.run.checkpoint.job_experiment import experiment_of_job
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
@@ -44,7 +44,7 @@ def put_alone(monkeypatch, rank):
 def test_a_job_names_a_needed_host_once(session, monkeypatch, capfd):
     put_alone(monkeypatch, 1)
     for is_first in (True, False):
-        goco_mpi.train({"rounds": 2})
+        goco_mpi.train(plain({"rounds": 2}))
         assert capfd.readouterr().err.count("cannot spare the host large.") == (is_first and session.root)
     for call in (goco_mpi.standby_sum(float, range(6)), goco_mpi.partial_mean(np.zeros(2))):
         put_alone(monkeypatch, 1)
@@ -57,7 +57,7 @@ def test_a_job_names_a_needed_host_once(session, monkeypatch, capfd):
 @pytest.mark.parametrize(("kind", "recorded"), [("lbfgs", [0, 1, 1]), ("goco_exact", [0, 1, 0])])
 def test_a_run_resumes_and_replays_on_other_hosts(session, monkeypatch, tmp_path, kind, recorded):
     out = session.broadcast(tmp_path) / "out"
-    tables = {"data": {"source": "breast_cancer"}, "model": {"kind": "logistic"}, "checkpoint": {"every": 1}}
+    tables = plain({"data": {"source": "breast_cancer"}, "model": {"kind": "logistic"}, "checkpoint": {"every": 1}})
     for rounds, alone, nodes in ((2, 1, [0, 1, 0]), (4, 0, recorded)):
         put_alone(monkeypatch, alone)
         goco_mpi.train(tables | {"rounds": rounds, "method": {"kind": kind}}, out=out, resume=True)
@@ -67,18 +67,16 @@ def test_a_run_resumes_and_replays_on_other_hosts(session, monkeypatch, tmp_path
 
 
 @pytest.mark.mpi(min_size=4)
-@pytest.mark.variants("all")
-@pytest.mark.parametrize("edition", [3, 4])
-def test_gossip_has_its_copies_on_two_hosts_and_keeps_them(session, monkeypatch, tmp_path, edition):
+def test_gossip_has_its_copies_on_two_hosts_and_keeps_them(session, monkeypatch, tmp_path):
     out, holders = session.broadcast(tmp_path) / "out", []
-    tables = {"edition": edition, "data": {"shards": 24}, "method": {"kind": "goco"}, "checkpoint": {"every": 1}}
+    tables = plain({"data": {"shards": 24}, "method": {"kind": "goco"}, "checkpoint": {"every": 1}})
     for rounds, host in ((2, session.rank % 2), (4, session.rank // 2)):
         monkeypatch.setattr(MPI, "Get_processor_name", lambda host=host: f"node{host}")
         goco_mpi.train(tables | {"rounds": rounds}, out=out, resume=True)
         holders.append((run := read_run(out)).run["result"]["holders"])
         assert replay(run).agrees
     assert holders[0] == holders[1]
-    assert all(first % 2 != second % 2 for first, second in holders[0]) == (edition == 4)
+    assert all(first % 2 != second % 2 for first, second in holders[0])
 
 
 def test_a_checkpoint_without_nodes_keeps_its_placement(tmp_path):
@@ -87,7 +85,7 @@ def test_a_checkpoint_without_nodes_keeps_its_placement(tmp_path):
     (path / "complete.json").write_text(json.dumps(document | {"metadata": {}}))
 
     def resumed(kind, hosts):
-        config = experiment_of_job(parse_config({"method": {"kind": kind}}), hosts, 10**10, tmp_path / "out", False)
+        config = experiment_of_job(plain_config({"method": {"kind": kind}}), hosts, 10**10, tmp_path / "out", False)
         return config.placement.ranks_per_node, config.placement.nodes
 
     assert resumed("lbfgs", "abcabc") == resumed("goco_exact", "abcabc") == resumed("goco_exact", "aabbcc") == (1, ())

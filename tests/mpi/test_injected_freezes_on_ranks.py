@@ -3,6 +3,7 @@
 import networkx as nx
 import numpy as np
 import pytest
+from experiment_tables import plain
 
 from goco_mpi import minimize, train
 from goco_mpi.record.run_directory import read_run
@@ -26,7 +27,7 @@ SHARDS = [np.array([float(k)]) for k in range(8)]
 @pytest.mark.parametrize("kind", ["goco", "lbfgs"])
 def test_a_run_with_freezes_ends_resumes_and_replays(session, tmp_path, kind):
     out, seen = session.comm.bcast(tmp_path / "run"), []
-    tables = {"data": {"source": "breast_cancer", "standardize": True}, "model": {"kind": "logistic"}}
+    tables = plain({"data": {"source": "breast_cancer", "standardize": True}, "model": {"kind": "logistic"}})
     tables |= {"method": {"kind": kind}, "inject": {"freezes": [[0, 1, 12], [1, 14]]}, "checkpoint": {"every": 4}}
     for rounds in (8, 20):
         train({**tables, "rounds": rounds}, out=out, resume=True, callback=lambda round_, x: seen.append(round_))

@@ -2,11 +2,13 @@
 
 import contextlib
 import math
+import threading
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import unequal_nodes
+from experiment_tables import plain
 
 from goco_mpi import LogisticRegression, LogisticRegressionCV, train
 from goco_mpi.cli.main import main
@@ -39,7 +41,7 @@ def table(session, tmp_path, monkeypatch):
             lines.append(f"{x:.3f},k{rng.integers(40)},{'' if row in unlabelled else int(x + rng.logistic() > 3.0)}")
         session.from_root(lambda: path.write_text("\n".join(lines)))
         data = {"source": str(path), "target": "label", "standardize": True, "test_fraction": 0.2}
-        return {"data": data, "model": {"kind": "logistic"}, "record": {"every": 2}}
+        return {"data": data, "model": {"kind": "logistic", "search": False}, "record": {"every": 2}}
 
     return write
 
@@ -48,17 +50,35 @@ def slow_processor(monkeypatch, session, slow):
     unequal_nodes.pretend(10.0 if session.rank == slow else 1.0, patch=monkeypatch.setattr)
 
 
+def is_in_first_look():
+    return threading.current_thread().name == "goco-first-answer"
+
+
+def forbid_reader(monkeypatch):
+    """Let this rank use a reader only for the first look, for which nobody waits."""
+    reader = readers._reader
+
+    def of_first_look(*given):
+        assert is_in_first_look()
+        return reader(*given)
+
+    monkeypatch.setattr(readers, "_reader", of_first_look)
+
+
 @contextlib.contextmanager
 def stuck(session, folder, rank, owner, name):
-    """Hold a rank in its first call of a function until the others have trained. They give up on it at once."""
+    """Hold a rank in a function until the others have trained, also in the first look. They give up on it at once."""
     flag, gate, comm = session.comm.bcast(folder) / "stuck", [], session.comm.Dup()
+    have_trained = threading.Event()
 
     def arrive():
         if not gate:
             gate.append(comm.Ibarrier())
 
     def wait():
-        if not gate:
+        if is_in_first_look():
+            have_trained.wait()
+        elif not gate:
             flag.touch()
             arrive()
             polling.wait(gate[0])
@@ -77,6 +97,7 @@ def stuck(session, folder, rank, owner, name):
         yield
     arrive()
     polling.wait(gate[0])
+    have_trained.set()
     comm.Free()
     assert flag.exists()
 
@@ -101,7 +122,7 @@ def test_training_ends_without_a_slow_rank_which_parses_nothing(session, table, 
     expected = ENTRIES[entry](experiment, None)
     slow_processor(monkeypatch, session, slow)
     if session.rank == slow:
-        monkeypatch.delattr(readers, "_reader")
+        forbid_reader(monkeypatch)
     needs_it = (entry, slow) == ("recorded fit", 0)
     with contextlib.nullcontext() if needs_it else stuck(session, tmp_path, slow, TimelyRanks, "to_late"):
         np.testing.assert_array_equal(ENTRIES[entry](experiment, out), expected)
@@ -197,7 +218,7 @@ def test_a_late_rank_does_not_change_the_result(session, table, tmp_path, monkey
 @pytest.mark.parametrize("form", ["scaled", "compact", "dense"])
 def test_a_rank_that_joins_late_computes_the_same_pieces(session, table, monkeypatch, form):
     monkeypatch.setattr("goco_mpi.data.row_size.ALWAYS_TILED_COLUMNS", 1)
-    experiment = table() | {"edition": 2}
+    experiment = table()
     experiment["data"] |= {"standardize": form == "scaled", "ignore": ["kind"] * (form == "dense")}
     expected = train(experiment)
     slow_processor(monkeypatch, session, 1)
@@ -214,7 +235,13 @@ def test_a_rank_that_joins_late_computes_the_same_pieces(session, table, monkeyp
 def test_the_others_parse_the_blocks_of_a_slow_reader_again(session, table, monkeypatch):
     experiment, parse, receive = table(), TableSource.parse, parsed_source.ParsedSource.receive
     parsed, groups = [], []
-    monkeypatch.setattr(TableSource, "parse", lambda *given: (parsed.append(given[1]), parse(*given))[1])
+
+    def noted_parse(*given):
+        if not is_in_first_look():
+            parsed.append(given[1])
+        return parse(*given)
+
+    monkeypatch.setattr(TableSource, "parse", noted_parse)
     monkeypatch.setattr(TableSource, "receive", lambda *given: (groups.append(given[2].size), receive(*given))[1])
     unequal_nodes.pretend_slow_reader(monkeypatch, 1)
     assert train(experiment).success
@@ -236,7 +263,7 @@ def test_parsing_in_shared_tasks_finds_the_same_rows(table, monkeypatch):
     monkeypatch.setattr(parsed_source, "TASK_BYTES", 100)
     np.testing.assert_array_equal(train(table()).x, expected.x)
     with pytest.raises(InputError, match="2 missing values in 900 rows, the first in row 280 "):
-        train(table(unlabelled=(280, 890)))
+        train(plain(table(unlabelled=(280, 890))))
 
 
 def test_no_rank_waits_between_importing_arrow_and_parsing(table, monkeypatch):
@@ -246,7 +273,8 @@ def test_no_rank_waits_between_importing_arrow_and_parsing(table, monkeypatch):
         function = getattr(module, name)
 
         def noted(*arguments):
-            calls.append(arguments[0] if name == "_reader" else name)
+            if not is_in_first_look():
+                calls.append(arguments[0] if name == "_reader" else name)
             return function(*arguments)
 
         monkeypatch.setattr(module, name, noted)
@@ -283,7 +311,7 @@ METHODS = {
 
 def gossip_on(table, method=GOSSIP, **keys):
     """Return an experiment of gossip, and the loss at its optimum."""
-    experiment = table() | {"edition": 4, "model": {"kind": "logistic", "l2": 0.01, "refit": False}}
+    experiment = table() | {"model": {"kind": "logistic", "l2": 0.01, "refit": False}}
     return experiment | {"rounds": 2000, "method": method, **keys}, train(experiment).fun
 
 
@@ -318,7 +346,7 @@ def test_a_late_rank_parses_nothing_and_joins_the_gossip(session, table, tmp_pat
     experiment["record"] = {"every": 50}
     slow_processor(monkeypatch, session, slow)
     if session.rank == slow:
-        monkeypatch.delattr(readers, "_reader")
+        forbid_reader(monkeypatch)
 
     def after_round(round_, x):  # the others stand still until the late rank has taken a round
         if session.rank == slow and not joined:

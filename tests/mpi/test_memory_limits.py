@@ -16,7 +16,7 @@ from goco_mpi.record import memory
 @pytest.fixture
 def experiment(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    (tmp_path / "e.toml").write_text('[data]\nsource = "wide.svm"\n')
+    (tmp_path / "e.toml").write_text('[data]\nsource = "wide.svm"\n[model]\nkind = "softmax"\nsearch = false\n')
     (tmp_path / "wide.svm").write_text("".join(f"{row % 4} {2**24}:1\n" for row in range(100)))
     return "e.toml"
 

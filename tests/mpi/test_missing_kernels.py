@@ -2,8 +2,9 @@
 
 import numpy as np
 import pytest
+from experiment_tables import plain
 
-from goco_mpi import Ridge, parse_config, train
+from goco_mpi import Ridge, train
 from goco_mpi.compute import kernel_check, kernels
 from goco_mpi.data import missing_kernels
 
@@ -22,7 +23,7 @@ def test_run_names_the_rank_without_kernels(monkeypatch, capsys):
 
     rank, size = MPI.COMM_WORLD.Get_rank(), MPI.COMM_WORLD.Get_size()
     monkeypatch.setattr(kernel_check, "reasons", {kernels.NAME: "No kernels"} if rank == 1 else {})
-    train(parse_config({"rounds": 2}))
+    train(plain({"rounds": 2}))
     (line,) = printed_lines(capsys)
     assert line.startswith(f"goco: On 1 of {size} ranks, such as rank 1: The compiled kernels are missing")
 

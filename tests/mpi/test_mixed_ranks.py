@@ -52,7 +52,7 @@ def test_a_run_ends_with_one_model_and_records_mixed_ranks(session, sums, tmp_pa
     out = session.comm.bcast(tmp_path) / "run"
     tables = {
         "data": {"source": "breast_cancer"},
-        "model": {"kind": "logistic", "l2": 0.01},
+        "model": {"kind": "logistic", "l2": 0.01, "refit": False},
         "record": {"optimum": True},
     }
     result = train(tables, out=out)

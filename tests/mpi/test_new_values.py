@@ -19,6 +19,7 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore:X has values that training has not seen", "ignore:Some values"),
 ]
 PAIR = [["shop", "plan"]]
+UNPENALISED = {"kind": "poisson", "l2": 0.0, "refit": False}
 ENTRIES = pytest.mark.parametrize("entry", ["fit", "run"])
 
 
@@ -36,7 +37,7 @@ def trained(session, tmp_path, monkeypatch):
             model = models.get(kind, goco.LogisticRegression(C=np.inf))
             return model.set_params(standard_errors=errors, out="out").fit(data)
         model = {"kind": kind, "l2": 0} | ({"standard_errors": errors} if errors else {})
-        assert goco.train({"edition": 3, "data": data, "model": model}, out="out").success
+        assert goco.train({"data": data, "model": model}, out="out").success
         return goco.load_model("out")
 
     return train
@@ -85,14 +86,14 @@ def test_combinations_without_events_converge_to_the_result_of_statsmodels(train
 @pytest.mark.medium
 def test_a_run_with_infinite_coefficients_replays(session, trained):
     session.from_root(lambda: orders().to_csv("t.csv", index=False))
-    goco.train({"data": {"source": "t.csv", "target": "y"}, "model": {"kind": "poisson"}, "rounds": 15}, out="out")
+    goco.train({"data": {"source": "t.csv", "target": "y"}, "model": UNPENALISED, "rounds": 15}, out="out")
     assert replay(read_run(Path("out"))).agrees
 
 
 @pytest.mark.medium
 def test_a_resumed_run_keeps_its_coefficients_finite(session, trained):
     session.from_root(lambda: orders().to_csv("t.csv", index=False))
-    tables = {"data": {"source": "t.csv", "target": "y"}, "model": {"kind": "poisson"}, "checkpoint": {"every": 5}}
+    tables = {"data": {"source": "t.csv", "target": "y"}, "model": UNPENALISED, "checkpoint": {"every": 5}}
     goco.train(tables | {"rounds": 15}, out="out")
     resumed, whole = goco.train(tables | {"rounds": 200}, out="out", resume=True), goco.train(tables, out="whole")
     assert resumed.fun == pytest.approx(whole.fun, rel=1e-12)
@@ -149,7 +150,8 @@ def test_test_rows_of_new_combinations_are_scored_as_the_saved_model_predicts_th
     table = rows.assign(y=rows.shop.map(ord) + 5 * (rows.plan == "b"), day=range(260))
     session.from_root(lambda: table.to_csv("t.csv", index=False))
     data = {"source": "t.csv", "target": "y", "time": "day", "pairs": PAIR, "columns": PAIR[0]}
-    assert goco.train({"data": data, "model": {"kind": "least_squares"}}).test_score == pytest.approx(1.0)
+    model = {"kind": "least_squares", "l2": 0.0, "refit": False}
+    assert goco.train({"data": data, "model": model}).test_score == pytest.approx(1.0)
 
 
 def postcodes(n_on_border=0):
@@ -191,7 +193,7 @@ def test_a_new_postcode_gets_the_rate_of_its_region_after_a_weak_penalty_was_cho
     else:
         data |= {"standardize": entry == "scaled run", "test_fraction": 0.01}
         model, path = {"kind": "poisson", "refit": entry.endswith("run")}, {"penalty": "l2", "values": [1e-8]}
-        goco.train({"edition": 3, "data": data, "model": model, "path": path}, out="out")
+        goco.train({"data": data, "model": model, "path": path}, out="out")
     for model in [*models, goco.load_model("out")]:
         np.testing.assert_allclose(model.predict(NEW_POSTCODES), table.groupby("region").y.mean(), rtol=0.1)
     with np.load("out/preparation.npz") as stored:
@@ -207,8 +209,8 @@ def test_a_chosen_penalty_is_as_weak_as_a_fixed_one(session, trained, weight, l1
     session.from_root(lambda: postcodes().assign(w=weight).to_csv("t.csv", index=False))
     data = {"source": "t.csv", "target": "y", "weights": "w", "test_fraction": 0.0}
     model, path = {"kind": "poisson", "l1": l1}, {"penalty": "l2", "weights_are_counts": False, "folds": 2}
-    goco.train({"edition": 3, "data": data, "model": model | {"l2": strength}}, out="fixed")
-    found = goco.train({"edition": 3, "data": data, "model": model, "path": path | {"values": [strength]}}, out="path")
+    goco.train({"data": data, "model": model | {"l2": strength}}, out="fixed")
+    found = goco.train({"data": data, "model": model, "path": path | {"values": [strength]}}, out="path")
     assert ("have no events" in found.message) == is_weak
     np.testing.assert_allclose(*(goco.load_model(one).predict(NEW_POSTCODES) for one in ("path", "fixed")), rtol=1e-5)
 
@@ -237,7 +239,7 @@ def test_a_chosen_penalty_on_the_border_of_weak_ones_is_adjusted_if_it_warns():
 def test_a_path_searches_each_fold_once_for_nested_columns_also_if_it_is_resumed(session, trained, monkeypatch):
     session.from_root(lambda: postcodes().to_csv("t.csv", index=False))
     data = {"source": "t.csv", "target": "y", "test_fraction": 0.0}
-    tables = {"edition": 3, "data": data, "model": {"kind": "poisson"}, "checkpoint": {"every": 1}}
+    tables = {"data": data, "model": {"kind": "poisson"}, "checkpoint": {"every": 1}}
     tables["path"] = {"penalty": "l2", "values": [1.0, 1e-5, 1e-6, 1e-7], "folds": 2}
     monkeypatch.setattr(scored_model, "nested_links", searches := mock.Mock(wraps=scored_model.nested_links))
     whole = goco.train(tables, out="whole")

@@ -34,7 +34,7 @@ def run(session, tmp_path, monkeypatch):
     def result(kind, model, **tables):
         session.from_root(lambda: FEATURES.assign(y=TARGETS[kind]).to_csv("rows.csv", index=False))
         data = {"source": "rows.csv", "target": "y", "time": "day", "ignore": ["day"], "test_fraction": 1 / 3}
-        goco.train({"data": data, "model": {"kind": kind, **model}, **tables}, out="run", force=True)
+        goco.train({"data": data, "model": {"kind": kind, "refit": False, **model}, **tables}, out="run", force=True)
         return session.from_root(lambda: json.loads(Path("run/run.json").read_text())["result"])
 
     return result
@@ -66,7 +66,7 @@ def test_weak_penalty_is_named_and_a_good_one_is_not(session, run, kind, capsys)
 def test_remedy_fits_the_penalty_and_the_method(session, run, capsys):
     cases = {
         "a larger model.l1, or choose it with --set path.penalty=l1.": ({"l1": 1e-4}, {}),
-        "a larger model.l2.": ({}, {"method": {"kind": "allreduce", "solver": "lbfgs"}, "rounds": 50}),
+        "a larger model.l2.": ({"l2": 0.0}, {"method": {"kind": "allreduce", "solver": "lbfgs"}, "rounds": 50}),
     }
     for remedy, (model, tables) in cases.items():
         assert "overfitting" in run("least_squares", model, **tables)

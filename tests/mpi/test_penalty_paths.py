@@ -12,7 +12,7 @@ from sklearn.model_selection import KFold
 import goco_mpi as goco
 from goco_mpi.cli.main import main
 from goco_mpi.data import readers
-from goco_mpi.linear.paths.folds import SpreadFolds
+from goco_mpi.linear.paths.folds import RandomFolds, SpreadFolds
 from goco_mpi.mpi.start import MPI
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
@@ -24,8 +24,8 @@ Y = X[:, :3].sum(axis=1) + 2.0 * RNG.standard_normal(N_ROWS)
 X, Y, WEIGHTS = X[np.argsort(Y)], np.sort(Y), RNG.uniform(0.5, 3.0, N_ROWS)
 
 
-def spread(n_folds, held_out=0.2):
-    folds = SpreadFolds(n_folds, held_out)
+def spread(n_folds, held_out=0.2, kind=SpreadFolds):
+    folds = kind(n_folds, held_out)
     return [tuple(map(np.flatnonzero, folds.counts(fold, range(N_ROWS)))) for fold in range(n_folds)]
 
 
@@ -42,7 +42,7 @@ def table(session, tmp_path, monkeypatch):
 def experiment(table, kind, **path):
     target, other = ("is_dear", "price") if kind == "logistic" else ("price", "is_dear")
     data = {"source": str(table), "target": target, "ignore": [other], "weights": "weight", "test_fraction": 0.0}
-    return {"data": data, "model": {"kind": kind}, "path": {"tolerance": 1e-8, **path}}
+    return {"data": data, "model": {"kind": kind, "scaled_penalty": False}, "path": {"tolerance": 1e-8, **path}}
 
 
 @pytest.mark.medium
@@ -70,7 +70,8 @@ def test_l1_path_of_a_run_is_that_of_lasso(session, table):
     tables = experiment(table, "least_squares", penalty="l1", count=6, folds=3) | {"record": {"optimum": True}}
     result = goco.train(tables, out=table.with_name("run"))
     first = linear_model.LassoCV(alphas=2).fit(X, Y, WEIGHTS).alphas_[0]
-    theirs = linear_model.LassoCV(alphas=result.path["values"][0], cv=spread(3), tol=1e-12).fit(X, Y, WEIGHTS)
+    splits = spread(3, kind=RandomFolds)
+    theirs = linear_model.LassoCV(alphas=result.path["values"][0], cv=splits, tol=1e-12).fit(X, Y, WEIGHTS)
     assert result.success and result.path["values"][0][0] == pytest.approx(first)
     assert result.path["chosen"] == theirs.alpha_
     np.testing.assert_allclose(2.0 * np.squeeze(result.path["losses"]).T, theirs.mse_path_, rtol=1e-7)
@@ -94,7 +95,7 @@ def test_stopped_path_has_no_model_and_resumes(session, table, capsys):
         assert main(["report", str(out)]) == 0
         assert "model.l2 is not chosen yet" in capsys.readouterr().out
     session.barrier()
-    result, ((train, test),) = goco.train(tables, out=out, resume=True), spread(1, 0.3)
+    result, ((train, test),) = goco.train(tables, out=out, resume=True), spread(1, 0.3, RandomFolds)
     assert resumed_in(out) > 10 and result.path["losses"][0][0][0] == stopped.path["losses"][0][0][0]
 
     def fitted(l2, rows):
@@ -138,7 +139,8 @@ def test_folds_and_test_rows_follow_a_column(session, table, by, form):
             == 0
         )
     path = {"penalty": "l1", "values": [0.1], "folds": 4 if by == "groups" else 3, "tolerance": 1e-9}
-    result = goco.train({"data": data, "model": {"kind": "least_squares"}, "path": path})
+    model = {"kind": "least_squares", "scaled_penalty": False, "refit": False}
+    result = goco.train({"data": data, "model": model, "path": path})
 
     def fitted(rows):
         return linear_model.Lasso(0.1, tol=1e-12).fit(X[rows], Y[rows])

@@ -12,7 +12,7 @@ import goco_mpi as goco
 from goco_mpi.cli.main import main
 from goco_mpi.data import readers
 from goco_mpi.linear.objectives import WeightedRows
-from goco_mpi.linear.paths.folds import SpreadFolds
+from goco_mpi.linear.paths.folds import RandomFolds
 from goco_mpi.mpi.start import MPI
 from goco_mpi.pieces.sums import Computation, Sum
 from goco_mpi.record.run_directory import read_run
@@ -43,7 +43,7 @@ def experiment(session, tmp_path, monkeypatch):
     def written(frame, kind, target, **keys):
         session.from_root(lambda: frame[["shop", "item", target, *keys.values()]].to_csv("orders.csv", index=False))
         data = {"source": "orders.csv", "target": target, "test_fraction": 0.0, **keys}
-        return {"edition": 2, "data": data, "model": {"kind": kind, "search": "auto"}}
+        return {"data": data, "model": {"kind": kind, "search": True}}
 
     return written
 
@@ -54,14 +54,15 @@ def curve(result):
 
 @pytest.mark.medium
 @pytest.mark.parametrize("effect", [0.0, 0.6, 5.0], ids=["noise", "weak", "strong"])
-def test_search_ends_beside_the_best_ridge(experiment, effect):
+def test_search_ends_beside_the_best_ridge(experiment, monkeypatch, effect):
+    monkeypatch.setattr("goco_mpi.linear.paths.short_search.FEW_ROWS", 0)
     frame = orders(1000, 60, effect)
     result = goco.train(experiment(frame, "least_squares", "price", weights="weight"))
     x, y, weights = pd.get_dummies(frame[["shop", "item"]]).to_numpy(float), frame.price.to_numpy(), frame.weight.values
-    train, held = (part > 0.0 for part in SpreadFolds(1).counts(0, range(len(y))))
+    train, held = (part > 0.0 for part in RandomFolds(1).counts(0, range(len(y))))
 
     def fitted(l2, rows):
-        return linear_model.Ridge(l2 * weights[rows].sum()).fit(x[rows], y[rows], weights[rows])
+        return linear_model.Ridge(l2 * weights.sum()).fit(x[rows], y[rows], weights[rows])
 
     def loss(l2):
         return metrics.mean_squared_error(y[held], fitted(l2, train).predict(x[held]), sample_weight=weights[held]) / 2
@@ -100,6 +101,7 @@ def test_ranks_choose_as_one_and_fit_all_rows(session, experiment, kind, target,
 @pytest.mark.medium
 def test_search_of_many_rows_repeats_no_work(session, experiment, monkeypatch):
     monkeypatch.setattr("goco_mpi.linear.paths.plan.MANY_ROWS", 1000)
+    monkeypatch.setattr("goco_mpi.linear.paths.short_search.FEW_ROWS", 1000)
     tables = experiment(orders(8000, 1500, 0.3), "logistic", "is_dear") | {"method": {"tolerance": 1e-4}}
     sums, answer = Counter(), Computation.answer
 
@@ -119,7 +121,7 @@ def test_search_of_many_rows_repeats_no_work(session, experiment, monkeypatch):
 def test_stopped_search_resumes_whatever_the_limits(session, experiment, rounds):
     tables = experiment(orders(4000, 1500), "logistic", "is_dear") | {"checkpoint": {"every": 3}}
     whole = goco.train(tables, out="whole")
-    stopped = goco.train(tables | {"rounds": rounds, "model": {"kind": "logistic", "search": True}}, out="run")
+    stopped = goco.train(tables | {"rounds": rounds}, out="run")
     assert not stopped.success and stopped.path["scored"] <= whole.path["scored"]
     result = goco.train(tables | {"rounds": 500}, out="run", resume=True)
     assert result.success and result.path["chosen"] == whole.path["chosen"]
@@ -129,6 +131,7 @@ def test_stopped_search_resumes_whatever_the_limits(session, experiment, rounds)
 @pytest.mark.medium
 def test_run_without_search_resumes_without_it(experiment):
     tables = experiment(orders(1000, 60), "logistic", "is_dear") | {"checkpoint": {"every": 1}}
+    del tables["model"]["search"]
     assert goco.train(tables | {"rounds": 3}, out="run").path is None
     result = goco.train(tables, out="run", resume=True)
     assert result.success and result.path is None

@@ -6,6 +6,7 @@ from unittest import mock
 
 import numpy as np
 import pytest
+from experiment_tables import changed
 from resumed_runs import resumed_in
 
 import goco_mpi
@@ -76,7 +77,7 @@ def test_each_method_goes_on_at_the_mean(folder, name):
 @pytest.mark.parametrize("kind", ["goco_exact", "sgc"])
 def test_methods_with_one_result_go_on(folder, kind):
     tables = {"data": {"source": str(folder / "classes.npz")}, **MODELS["penalty"]}
-    optimum = train(tables).fun
+    optimum = train(changed(tables, model={"refit": False})).fun
     train({**tables, "method": {"kind": kind}, "rounds": 3}, out=folder / "run")
     with another_version():
         found = train({**tables, "method": {"kind": kind}, "rounds": 300}, out=folder / "run", resume=True)
@@ -88,7 +89,7 @@ def test_methods_with_one_result_go_on(folder, kind):
 @pytest.mark.variants("all")
 @pytest.mark.parametrize("name", MODELS)
 def test_the_solver_reaches_its_model_and_its_test_score(folder, name):
-    tables = {"data": {"source": str(folder / "classes.npz")}, "edition": 4, **MODELS[name]}
+    tables = {"data": {"source": str(folder / "classes.npz")}, **MODELS[name]}
     whole = train(tables)
     last = whole.history[-1]["round"]
     for round_ in sorted({2, last // 2, *range(max(last - 9, 3), last, 2)}):
@@ -105,7 +106,7 @@ def test_the_solver_reaches_its_model_and_its_test_score(folder, name):
 
 
 def test_a_chosen_penalty_and_its_test_are_not_computed_again(session, folder):
-    tables = {"data": {"source": str(folder / "classes.npz")}, "edition": 4, **MODELS["search"]}
+    tables = {"data": {"source": str(folder / "classes.npz")}, **MODELS["search"]}
     last = train(tables).history[-1]["round"]
     first = train({**tables, "rounds": last - 1}, out=folder / "run")
     with another_version():
@@ -127,7 +128,7 @@ def test_an_observer_gets_its_state(folder):
         def load_state_dict(self, state):
             self.n = state["n"]
 
-    tables = {"data": {"source": str(folder / "numbers.npz")}, "model": {"kind": "least_squares"}}
+    tables = {"data": {"source": str(folder / "numbers.npz")}, "model": {"kind": "least_squares", "l2": 0.0}}
     tables["method"] = METHODS["allreduce"]
     train({**tables, "rounds": 4}, out=folder / "run", observers=[Counter()])
     with another_version():

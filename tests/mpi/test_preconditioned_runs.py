@@ -38,7 +38,7 @@ def test_a_run_ends_as_its_simulation(session):
 def test_two_sums_judge_a_run_as_its_simulation(session, monkeypatch):
     monkeypatch.setattr("goco_mpi.config.layout.MIN_ROWS_WITHOUT_PROOF", 0)
     monkeypatch.delattr("goco_mpi.mpi.run.remaining_error.assessed")
-    config = parse_config(SCRIPTED | {"edition": 4, "rounds": 3})
+    config = parse_config(SCRIPTED | {"rounds": 3})
     outcome = train_experiment(session, config, Control())
     if outcome is not None:
         expected = simulate_experiment(config, session.size)

@@ -1,4 +1,4 @@
-"""Edition 3 on any number of ranks: it scores a fit without the test rows, and saves scikit-learn's model of all."""
+"""A run on any number of ranks scores a fit without the test rows, and saves scikit-learn's model of all rows."""
 
 from pathlib import Path
 
@@ -52,7 +52,7 @@ def last_recorded_score():
 
 @pytest.fixture
 def experiment(session, tmp_path, monkeypatch):
-    """A function that writes a table, of which each rank reads its part, and returns an experiment of edition 3."""
+    """A function that writes a table, of which each rank reads its part, and returns its experiment."""
     monkeypatch.setattr(readers, "SMALL_BYTES", 0)
     monkeypatch.setattr("goco_mpi.pieces.slices.MIN_SLICED", 300)
     monkeypatch.chdir(session.comm.bcast(tmp_path))
@@ -61,7 +61,7 @@ def experiment(session, tmp_path, monkeypatch):
         session.barrier()
         session.from_root(lambda: frame.to_csv("orders.csv", index=False))
         data = {"source": "orders.csv", "target": TARGETS[kind], "columns": columns, **dict(data)}
-        return {"edition": 3, "data": data, "model": {"kind": kind, **model}}
+        return {"data": data, "model": {"kind": kind, "search": False, **model}}
 
     return written
 
@@ -223,7 +223,7 @@ def test_unit_of_a_number_does_not_change_the_predictions(experiment, kind, colu
     if MPI.COMM_WORLD.rank == 0:
         frame.to_csv("first.csv", index=False)
         tables = {"source": "first.csv", "target": TARGETS[kind], "columns": [*NUMBERS, "shop"]}
-        keys = {"edition": 3, "data": tables, "model": {"kind": kind, "search": True}}
+        keys = {"data": tables, "model": {"kind": kind, "search": True}}
         goco.train(keys, out="first", comm=MPI.COMM_SELF)
     MPI.COMM_WORLD.Barrier()
     found = predictions(other) / (factor if column == "price" else 1.0)
@@ -260,8 +260,8 @@ def test_class_of_only_test_rows_takes_no_more_rounds(experiment):
     frame.loc[np.flatnonzero(IS_TEST)[:2], "grade"] = 3
     result = goco.train(experiment(frame, "softmax") | path, out="run")
     assert result.success and result.nit < 2.5 * usual.nit and predictions(frame).shape[1] == 4
-    earlier = goco.train(experiment(frame, "softmax") | path | {"edition": 2})
-    assert earlier.message.count("An intercept grows") == 1
+    without_refit = goco.train(experiment(frame, "softmax", refit=False) | path)
+    assert without_refit.message.count("An intercept grows") == 1
 
 
 @pytest.mark.medium
@@ -286,7 +286,7 @@ def searched(experiment, monkeypatch):
     monkeypatch.setattr("goco_mpi.linear.paths.short_search.FEW_ROWS", 0)
     monkeypatch.setattr("goco_mpi.linear.problem.MAX_WHOLE", 100)
     monkeypatch.setattr("goco_mpi.linear.solvers.hessian_plan.MAX_WHOLE", 100)
-    tables = experiment(orders(400), "logistic", search="auto") | {"record": {"every": 1}}
+    tables = experiment(orders(400), "logistic", search=True) | {"record": {"every": 1}}
     return tables, goco.train(tables)
 
 
@@ -345,12 +345,12 @@ def test_guessed_kind_gives_way_to_the_targets(experiment, guess, value, kind):
     frame = orders().astype({TARGETS[guess]: float})
     frame.loc[N_ROWS - 3, TARGETS[guess]] = value
     tables = experiment(frame, guess, guessed=True)
-    result, model = goco.train(tables, out="run"), {"kind": kind}
+    result, model = goco.train(tables, out="run"), {"kind": kind, "search": False}
     assert read_run(Path("run")).run["config"]["model"]["kind"] == kind
     np.testing.assert_allclose(result.x, goco.train(tables | {"model": model}).x)
     np.testing.assert_allclose(goco.train(tables, out="run", resume=True).x, result.x)
     with pytest.raises(goco.InputError):
-        goco.train(tables | {"model": {"kind": guess}})
+        goco.train(tables | {"model": {"kind": guess, "search": False}})
 
 
 @pytest.mark.parametrize(("rounds", "left"), [(200, ["run"]), (2, ["run", "run.checkpoints"])])

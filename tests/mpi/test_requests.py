@@ -11,6 +11,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from experiment_tables import plain
 
 from goco_mpi.mpi.stop import scheduler_end, signals
 from goco_mpi.mpi.stop import stop_requests as requests_module
@@ -50,7 +51,7 @@ def test_own_handlers_run_once_after_the_record_is_written(number, tmp_path):
     seen = []
     before = signal.signal(number, lambda got, _: seen.append((got, sorted(path.name for path in tmp_path.iterdir()))))
     try:
-        experiment = {"rounds": 50, "method": {"kind": "allreduce"}}
+        experiment = plain({"rounds": 50, "method": {"kind": "allreduce"}})
         result = train(
             experiment, out=tmp_path / "run", comm=MPI.COMM_SELF, callback=lambda *_: signal.raise_signal(number)
         )

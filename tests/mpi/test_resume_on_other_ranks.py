@@ -7,6 +7,7 @@ import shutil
 
 import numpy as np
 import pytest
+from experiment_tables import plain
 from mpi4py import MPI
 from resumed_runs import resumed_in
 
@@ -57,7 +58,7 @@ def test_each_job_may_have_another_number_of_ranks(tmp_path, case, sizes, monkey
     source, out = folder / "rows.csv", folder / "run"
     write_table(source, n_words)
     data = {"source": str(source), "target": "y", "categories": ["word"], **data}
-    tables = {"edition": 2, "data": data, "model": {"kind": "logistic"}, **more}
+    tables = {"data": data, "model": {"kind": "logistic", "search": False}, **more}
     whole = on_ranks(sizes[0], tables)
     for n_ranks, rounds in zip(sizes, (whole.nit // 3, 2 * whole.nit // 3, 1000), strict=True):
         os.utime(source)  # so that the rows are compared
@@ -75,7 +76,7 @@ def test_each_job_may_have_another_number_of_ranks(tmp_path, case, sizes, monkey
 def test_other_ranks_notice_a_change_of_any_row(tmp_path):
     folder = WORLD.bcast(tmp_path)
     data = {"source": str(folder / "rows.csv"), "target": "y", "test_fraction": 0.5}
-    tables = {"data": data, "model": {"kind": "logistic"}}
+    tables = {"data": data, "model": {"kind": "logistic", "search": False}}
     write_table(folder / "rows.csv", 3)
     on_ranks(3, {**tables, "rounds": 3}, out=folder / "run")
     for path in () if WORLD.rank else [folder / "run" / "run.json", *folder.glob("*/*/complete.json")]:
@@ -91,7 +92,7 @@ def test_other_ranks_notice_a_change_of_any_row(tmp_path):
 
 def test_gossip_names_a_warm_start_at_its_newest_mean(tmp_path, monkeypatch):
     out = WORLD.bcast(tmp_path) / "my run"
-    tables = {"method": {"kind": "goco", "late_gradients": "wait"}, "checkpoint": {"every": 100}}
+    tables = plain({"method": {"kind": "goco", "late_gradients": "wait"}, "checkpoint": {"every": 100}})
     on_ranks(3, {**tables, "rounds": 2}, out=out)
     if WORLD.rank == 0:
         shutil.copytree(out, out.parent / "older")

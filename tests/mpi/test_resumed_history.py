@@ -7,6 +7,7 @@ from unittest import mock
 
 import numpy as np
 import pytest
+from experiment_tables import plain
 
 from goco_mpi import train
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter
@@ -28,7 +29,7 @@ class Jobs:
         self.session, self.out = session, out
 
     def run(self, rounds, kind="allreduce", out=None, force=False, **tables):
-        experiment = {"data": {"source": "digits"}, "method": METHODS[kind], "checkpoint": {"every": 2}, "edition": 2}
+        experiment = plain({"method": METHODS[kind], "checkpoint": {"every": 2}})
         tables = {**experiment, "rounds": rounds, "record": {"every": 1}, **tables}
         return train(tables, out=out or self.out, resume=not force, force=force)
 

@@ -12,6 +12,7 @@ from goco_mpi.data import readers
 from goco_mpi.errors import InputError
 
 TABLE = claims()
+POISSON = {"kind": "poisson", "l2": 0.0}
 
 
 @pytest.mark.medium
@@ -25,7 +26,7 @@ def test_a_run_with_exposures_reaches_the_optimum(session, monkeypatch, reading)
     with common_directory(session) as directory:
         path, run = directory / "t.csv", directory / "run"
         session.from_root(lambda: TABLE.to_csv(path, index=False))
-        experiment = {"data": {"source": str(path), **KEYS, "standardize": True}, "model": {"kind": "poisson"}}
+        experiment = {"data": {"source": str(path), **KEYS, "standardize": True}, "model": POISSON}
         assert train(experiment, out=run).success
         np.testing.assert_allclose(load_model(run).predict(TABLE), expected_counts(TABLE), rtol=1e-6)
         session.from_root(lambda: TABLE.assign(years=TABLE.years + 1).to_csv(path, index=False))
@@ -41,7 +42,7 @@ def test_gossip_with_exposures_resumes_and_replays(session):
         session.from_root(lambda: TABLE.to_csv(path, index=False))
         experiment = {
             "data": {"source": str(path), **KEYS, "standardize": True},
-            "model": {"kind": "poisson"},
+            "model": POISSON,
             "method": {"kind": "goco", "gradient_deadline_s": np.inf, "message_deadline_s": np.inf},
             "checkpoint": {"every": 5},
         }

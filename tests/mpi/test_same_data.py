@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 import scipy.sparse as sp
 import unequal_nodes
+from experiment_tables import plain
 from resumed_runs import resumed_in
 
 from goco_mpi import train
@@ -52,7 +53,11 @@ def folder(session, tmp_path):
 
 
 def resume(folder, data, rounds):
-    tables = {"data": {**data, "standardize": True}, "model": {"kind": "logistic"}, "checkpoint": {"every": 2}}
+    tables = {
+        "data": {**data, "standardize": True},
+        "model": {"kind": "logistic", "search": False},
+        "checkpoint": {"every": 2},
+    }
     return train({"rounds": rounds, **tables}, out=folder / "run", resume=True)
 
 
@@ -165,7 +170,7 @@ def test_stored_checksums_stay_valid(kind, stored, tmp_path, monkeypatch):
 
     monkeypatch.setattr(Encoding, "to_array", earlier_encoding)  # the checksum of a store covers this file
     data = write(kind, tmp_path) | {"standardize": True}
-    experiment, run = {"rounds": 1, "data": data, "model": {"kind": "logistic"}}, tmp_path / "run"
+    experiment, run = plain({"rounds": 1, "data": data, "model": {"kind": "logistic"}}), tmp_path / "run"
     with monkeypatch.context() as earlier_version:  # it divided the columns of a sparse table by their size
         earlier_version.setattr(standardize, "by_deviation", lambda first, *_, **__: first)
         train(experiment, out=run, comm=MPI.COMM_SELF)

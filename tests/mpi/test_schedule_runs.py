@@ -2,7 +2,7 @@
 
 import numpy as np
 import pytest
-from experiment_tables import changed
+from experiment_tables import changed, plain, plain_config
 from given_weights import circulant, descend, random_matrices, table_of
 from resumed_runs import resumed_in
 from resumption import assert_resumes_bit_for_bit, run_with_checkpoints
@@ -37,7 +37,8 @@ class Distance:
 
 def experiment(topology, **tables):
     raw = {"rounds": 24, "data": {"source": "breast_cancer", "standardize": True, "partition": "by_label"}}
-    return changed(raw | {"model": {"kind": "logistic"}, "method": {"kind": "goco"}, "topology": topology}, **tables)
+    raw |= {"model": {"kind": "logistic"}, "method": {"kind": "goco"}, "topology": topology}
+    return changed(plain(raw), **tables)
 
 
 def schedule(n_ranks, seed):
@@ -53,7 +54,7 @@ def test_ranks_that_wait_multiply_by_the_matrices(session, seed):
     minimize(
         Distance(), np.zeros(n), shards=np.eye(n), topology=topology, callback=lambda _, x: seen.append(+x), **keys
     )
-    targets = lay_out(parse_config({"data": {"shards": n}, "method": {"kind": "dgd"}}), n).placement.held
+    targets = lay_out(plain_config({"data": {"shards": n}, "method": {"kind": "dgd"}}), n).placement.held
     expected = descend(matrices, lambda x: x - targets, np.zeros((n, n)), 0.1, 20)
     np.testing.assert_allclose(seen[-1], expected[session.rank], atol=1e-14)
 

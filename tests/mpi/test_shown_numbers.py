@@ -182,7 +182,7 @@ def scores_of_new_model(session, case, trained, scored, keys):
     for part, own in (("trained", trained), ("scored", scored)):
         session.from_root(functools.partial(write, case.table[case.table.key.isin(own)], files[part]))
     data = case.data | {"source": files["trained"], "test_fraction": 0.0, "standardize": case.entry == "scaled run"}
-    goco.train({"edition": 3, "data": data, "model": keys}, out="new", force=True)
+    goco.train({"data": data, "model": keys}, out="new", force=True)
     return printed_scores(session, "new", files["scored"])
 
 
@@ -227,7 +227,7 @@ def test_the_test_score_and_the_coefficients_of_goco_are_those_of_its_saved_mode
     session.from_root(lambda: (write(case.table, case.data["source"]), write(case.table[case.table.key == 2], latest)))
     data = case.data | {"time": "key", "test_fraction": 0.25, "standardize": case.entry == "scaled run"}
     method = {"kind": "goco", "preconditioned": True, "average": True}
-    goco.train({"edition": 4, "rounds": 60, "data": data, "model": model_keys(case), "method": method}, out="out")
+    goco.train({"rounds": 60, "data": data, "model": model_keys(case), "method": method}, out="out")
     right = printed_scores(session, "out", latest)
     assert_recorded(read_run(folder / "out").run["result"], right, case)
     assert_shown(folder, case._replace(table=case.table[case.table.key < 2]))
@@ -246,7 +246,7 @@ def test_the_loss_of_a_fold_is_that_of_a_model_without_its_rows(session, seed):
     if case.entry == "run":
         data, keys["l1"] = case.data | {by: "key", "test_fraction": 0.0}, ratio * strength
         path = {"penalty": "l2", "values": [0.1, (1 - ratio) * strength], "folds": len(folds), "tolerance": 1e-9}
-        path = goco.train({"edition": 3, "data": data, "model": keys, "path": path}).path
+        path = goco.train({"data": data, "model": keys, "path": path}).path
     elif is_beside_sum:
         model = goco.LogisticRegressionCV(Cs=[0.1, 1 / (300 * strength)], l1_ratios=[ratio], **options)
         path = fitted(model, case, **{by: "key"}).path_

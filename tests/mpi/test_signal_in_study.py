@@ -6,13 +6,14 @@ import sys
 
 import numpy as np
 import pytest
+from experiment_tables import plain
 from mpi4py import MPI
 
 import goco_mpi
 from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.stop import signals
 
-EXPERIMENT = {"rounds": 20, "method": {"kind": "allreduce"}}
+EXPERIMENT = plain({"rounds": 20, "method": {"kind": "allreduce"}})
 STUDY = """
 import os, signal, sys
 import numpy as np
@@ -27,7 +28,7 @@ def send(round_, x):
     if round_ == 1 and (rank == 1 or case == "handler"):
         signal.raise_signal(signal.SIGTERM)
 
-experiment = {"rounds": 20, "method": {"kind": "allreduce"}}
+experiment = {"rounds": 20, "data": {"source": "synthetic"}, "method": {"kind": "allreduce"}}
 os.write(1, f"status {goco_mpi.train(experiment, callback=send).status}\\n".encode())
 if case == "saving":  # rank 0 saves until rank 1 waits for it at the exit
     from goco_mpi.mpi.membership import exit_hooks, roll_call

@@ -16,7 +16,7 @@ def hang(self, rank):
         time.sleep(600)
 
 ShareWait.before_round = hang
-tables = {"data": {"source": "breast_cancer"}, "model": {"kind": "logistic"}, "method": {"kind": "goco_exact"}}
+tables = {"data": {"source": "breast_cancer"}, "model": {"l2": 0.002}, "method": {"kind": "goco_exact"}}
 goco_mpi.train({**tables, "stop": {"shutdown_s": 0.5}})
 print("converged")
 """

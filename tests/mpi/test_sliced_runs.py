@@ -24,7 +24,7 @@ DATA = {
     "synthetic": {"n_samples": 600, "n_features": N_FEATURES, "density": 0.001},
     "test_fraction": 0.2,
 }
-TABLES = {"data": DATA, "model": {"kind": "logistic", "l2": 1e-4}}
+TABLES = {"data": DATA, "model": {"kind": "logistic", "l2": 1e-4, "refit": False}}
 PATH = {"data": DATA, "model": {"kind": "logistic"}, "path": {"penalty": "l2", "values": [3e-2, 3e-3], "folds": 2}}
 
 
@@ -68,9 +68,8 @@ def params_by_round(tables):
     return train(tables, callback=lambda round_, x: seen.update({round_: x.copy()})), seen
 
 
-@pytest.mark.parametrize("edition", [1, 2])
-def test_slices_are_joined_only_for_the_history(session, edition):
-    tables = {**TABLES, "edition": edition, "rounds": 17, "record": {"every": 8}}
+def test_slices_are_joined_only_for_the_history(session):
+    tables = {**TABLES, "rounds": 17, "record": {"every": 8}}
     with mock.patch.object(Slices, "joined", autospec=True, side_effect=Slices.joined) as joined:
         result = train(tables)
     expected, seen = params_by_round(tables)
@@ -79,21 +78,18 @@ def test_slices_are_joined_only_for_the_history(session, edition):
     assert not np.array_equal(seen[16], seen[17])
     assert [row["round"] for row in result.history] == [0, 8, 16, 17]
     assert [row["loss"] for row in result.history] == [row["loss"] for row in expected.history]
-    scores = [train({**tables, "rounds": n}).test_score if edition == 1 else None for n in (8, 16)]
-    assert [row["test_score"] for row in result.history[1:]] == [*scores, expected.test_score]
+    assert [row["test_score"] for row in result.history[1:]] == [None, None, expected.test_score]
 
 
-@pytest.mark.parametrize("edition", [1, 2])
-def test_a_stop_keeps_the_newest_step(session, out, edition):
-    tables = {**TABLES, "edition": edition}
-    expected, seen = params_by_round(tables)
-    stopped = train(tables, observers=[Stop(9)], out=out)
+def test_a_stop_keeps_the_newest_step(session, out):
+    expected, seen = params_by_round(TABLES)
+    stopped = train(TABLES, observers=[Stop(9)], out=out)
     last_round = stopped.history[-1]["round"]
     assert last_round >= 8
     np.testing.assert_allclose(stopped.x, seen[last_round], rtol=1e-12)
-    assert stopped.fun == pytest.approx(train({**tables, "rounds": last_round}).fun, rel=1e-12)
+    assert stopped.fun == pytest.approx(train({**TABLES, "rounds": last_round}).fun, rel=1e-12)
     assert session.rank or replay(read_run(out)).agrees
-    resumed = train(tables, out=out, resume=True)
+    resumed = train(TABLES, out=out, resume=True)
     assert (resumed_in(out), resumed.success) == (last_round, True)
     assert loss_in(resumed, last_round) == pytest.approx(stopped.fun, rel=1e-12)
     assert resumed.fun == pytest.approx(expected.fun, rel=1e-10)
@@ -101,10 +97,9 @@ def test_a_stop_keeps_the_newest_step(session, out, edition):
 
 
 def test_a_path_goes_on_through_many_short_jobs(session, out):
-    tables = {**PATH, "edition": 2}
-    expected, last_round = train(tables), 0
+    expected, last_round = train(PATH), 0
     for _ in range(expected.nit):
-        result = train(tables, observers=[Stop(last_round + 15)], out=out, resume=True)
+        result = train(PATH, observers=[Stop(last_round + 15)], out=out, resume=True)
         if result.success:
             break
         last_round = result.history[-1]["round"]
@@ -115,7 +110,7 @@ def test_a_path_goes_on_through_many_short_jobs(session, out):
 
 @pytest.mark.parametrize("period", [{"every": 6}, {"every_s": 1e-3}], ids=str)
 def test_a_checkpoint_has_the_model_once(session, out, period):
-    tables = {**TABLES, "edition": 2, "rounds": 12, "checkpoint": period}
+    tables = {**TABLES, "rounds": 12, "checkpoint": period}
     result = train(tables, out=out)
     newest = checkpoint_files.complete_checkpoints(checkpoint_files.directory_of(out))[0]
     sizes = sorted(file.stat().st_size for file in newest.path.glob("rank*"))
@@ -133,7 +128,7 @@ def test_a_killed_run_resumes_from_a_checkpoint_by_time(session, out):
         def after_round(self, rank):
             self.seconds = float(rank.round)
 
-    tables, clock = {**TABLES, "edition": 2, "checkpoint": {"every_s": 13.0}}, Clock()
+    tables, clock = {**TABLES, "checkpoint": {"every_s": 13.0}}, Clock()
     with mock.patch("goco_mpi.mpi.run.sums.sum_checkpoints.time", perf_counter=lambda: clock.seconds):
         train({**tables, "rounds": 15}, observers=[clock], out=out)
     leave_only(session, out, 1)
@@ -144,14 +139,13 @@ def test_a_killed_run_resumes_from_a_checkpoint_by_time(session, out):
     assert resumed.fun == pytest.approx(train(TABLES).fun, rel=1e-10)
 
 
-@pytest.mark.parametrize("edition", [1, 2])
-def test_edition_2_stores_a_finished_model_once(session, out, edition):
-    result = train({**TABLES, "edition": edition, "checkpoint": {"every": 1000}}, out=out)
+def test_a_finished_model_is_stored_once(session, out):
+    result = train({**TABLES, "checkpoint": {"every": 1000}}, out=out)
     stored, checkpoints = np.load(out / "params.npy"), list(out.parent.glob("run.checkpoints/*"))
-    assert (len(stored), len(checkpoints)) == ((session.size, 1) if edition == 1 else (1, 0))
+    assert (len(stored), len(checkpoints)) == (1, 0)
     np.testing.assert_array_equal(read_result_params(out), stored[0])
     assert train({**TABLES, "rounds": 1}, warm_start=out).history[0]["loss"] == pytest.approx(result.fun, rel=1e-12)
-    assert train({**TABLES, "edition": edition}, out=out, resume=True).x == pytest.approx(result.x, rel=1e-12)
+    assert train(TABLES, out=out, resume=True).x == pytest.approx(result.x, rel=1e-12)
 
 
 @pytest.mark.parametrize(("kind", "seed"), [("logistic", 1), ("softmax", 0)])
@@ -165,12 +159,12 @@ def test_a_run_with_rejected_last_steps_replays(session, out, kind, seed):
 
 
 @pytest.mark.parametrize(
-    "tables", [PATH, {"data": DATA, "model": {"kind": "logistic", "search": "auto"}}], ids=["path", "search"]
+    "tables", [PATH, {"data": DATA, "model": {"kind": "logistic", "search": True}}], ids=["path", "search"]
 )
 def test_a_path_in_slices_takes_the_steps_of_whole_vectors(session, out, tables):
-    sliced = train({**tables, "edition": 2}, out=out)
+    sliced = train(tables, out=out)
     with mock.patch("goco_mpi.linear.solvers.solver.in_slices", unchanged):
-        whole = train({**tables, "edition": 2})
+        whole = train(tables)
     np.testing.assert_allclose(sliced.path["losses"], whole.path["losses"], rtol=1e-9)
     assert session.rank or replay(read_run(out)).agrees
 

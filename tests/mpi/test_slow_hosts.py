@@ -18,7 +18,7 @@ def test_a_resumed_run_names_its_slow_rank_0(method, tmp_path, monkeypatch):
     world = MPI.COMM_WORLD
     tables = {
         "data": {"source": "digits", "shards": world.size},
-        "model": {"kind": "softmax"},
+        "model": {"kind": "softmax", "search": False, "refit": False},
         "method": {"kind": method},
         "placement": {"replication": 2},
         "checkpoint": {"every": 4},

@@ -8,6 +8,11 @@ from goco_mpi.cli.main import main
 from goco_mpi.data import readers
 from goco_mpi.data.files import text_files
 
+EXPERIMENT = """
+data = {source = "t.csv", ignore = ["id"]}
+model = {kind = "least_squares", l2 = 0.0}
+"""
+
 
 @pytest.mark.mpi(min_size=1)
 def test_all_ranks_train_and_predict_rows_in_order(session, monkeypatch):
@@ -19,7 +24,7 @@ def test_all_ranks_train_and_predict_rows_in_order(session, monkeypatch):
         table, experiment, run, out = (directory / name for name in ("t.csv", "e.toml", "run", "p.csv"))
         if session.rank == 0:
             table.write_text("id,site,size,target\n" + "".join(lines))
-            experiment.write_text('[data]\nsource = "t.csv"\nignore = ["id"]\n[model]\nkind = "least_squares"\n')
+            experiment.write_text(EXPERIMENT)
             (directory / "bad.csv").write_text(table.read_text() + "200,a,large,0\n")
         session.barrier()
         assert main(["run", str(experiment), f"--out={run}", "--quiet"]) == 0

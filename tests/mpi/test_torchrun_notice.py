@@ -2,13 +2,14 @@
 
 import numpy as np
 import pytest
+from experiment_tables import plain
 from mpi4py import MPI
 
 import goco_mpi
 from goco_mpi.mpi import launcher
 
 CALLS = {
-    "train": lambda comm=None: goco_mpi.train({"rounds": 1, "method": {"kind": "allreduce"}}, comm=comm),
+    "train": lambda comm=None: goco_mpi.train(plain({"rounds": 1, "method": {"kind": "allreduce"}}), comm=comm),
     "fit": lambda comm=None: goco_mpi.Ridge(comm=comm).fit(np.eye(12), np.arange(12.0)),
 }
 
