@@ -38,7 +38,9 @@ def run(options: argparse.Namespace) -> int:
 
     check_ranks("--ranks", options.ranks)
     launcher.limit_threads(launcher.inspect())
-    given = decided(read_config(options.experiment, options.set))
+    given = read_config(options.experiment, options.set)
+    lay_out(given, options.ranks)  # a wrong graph should not wait for the data
+    given = decided(given)
     layout = lay_out(given, options.ranks)
     facts = _of_own_model(layout) if given.model.is_own else _of_built_in_model(layout, options.all_rows)
     config, chosen = facts.config, default_method_of(options.experiment, options.set)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from goco_mpi.cli import experiment_commands
 from goco_mpi.data.tasks import notify
-from goco_mpi.errors import InputError, RunError, advice_for, check_range
+from goco_mpi.errors import InputError, RunError, advice_for
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -21,7 +21,9 @@ def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
     from goco_mpi.cli.progress import Progress
     from goco_mpi.config.compatibility import with_rates
+    from goco_mpi.config.layout import lay_out
     from goco_mpi.config.reading import read_config
+    from goco_mpi.config.size_limits import check_ranks
     from goco_mpi.data.decisions import decided
     from goco_mpi.record import run_directory
     from goco_mpi.record.claim import Claim
@@ -31,11 +33,12 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.simulate.checkpoint.simulation_checkpoints import DirectoryCheckpoints
     from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
-    check_range("--ranks", options.ranks, 1, 2**31)
+    check_ranks("--ranks", options.ranks)
     given = read_config(options.experiment, options.set, options.quiet)
     out = experiment_commands.run_directory_of(options)
     if options.resume:
         given = with_recorded_decisions(given, out, is_study=True)
+    lay_out(given, options.ranks)  # a wrong graph should not wait for the data
     config = with_rates(decided(given, is_study=True, quiet=options.quiet), options.time)
     if given.model.standard_errors:
         notify("a simulation computes no standard errors. For these, use goco run.")

@@ -8,6 +8,7 @@ from typing import Any
 
 from goco_mpi.config.compatibility import follows_hosts, with_hosts, with_ranks, with_rates
 from goco_mpi.config.default_copies import chooses_copies, default_copies
+from goco_mpi.config.layout import lay_out
 from goco_mpi.config.schema import RunConfig, replace
 from goco_mpi.data.decisions import Decisions, decide, needs_rows, with_plain_decisions
 from goco_mpi.data.readers import Location, locate
@@ -26,8 +27,10 @@ def decisions_of_job(session: Session, read: Callable[[], RunConfig], resumed: P
 
     def prepare() -> tuple[RunConfig, Location] | Decisions:
         given = read() if resumed is None else with_recorded_decisions(read(), resumed)
-        config = with_plain_decisions(given)
-        return (config, locate(config.data)) if needs_rows(config) else decide(config)
+        if not needs_rows(config := with_plain_decisions(given)):
+            return decide(config)
+        lay_out(config, session.size)  # a wrong graph should not wait for the data
+        return config, locate(config.data)
 
     if isinstance(found := session.from_root(prepare), Decisions):
         return found
