@@ -4,7 +4,6 @@ import json
 import math
 import re
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import networkx as nx
@@ -46,7 +45,8 @@ def refusal(raw):
 
 def test_an_empty_experiment_is_all_defaults():
     data = schema.DataConfig(partition="in_order")  # which depends on the method
-    assert parse_config({}) == schema.replace(RunConfig(), data=data)
+    rounds = schema.ROUNDS_OF_FIT + schema.ROUNDS_OF_SCORE + schema.ROUNDS_OF_FIT
+    assert parse_config({}) == schema.replace(RunConfig(), data=data, rounds=rounds, decided=("rounds",))
 
 
 @pytest.mark.parametrize("path", EXAMPLES, ids=lambda path: path.stem)
@@ -104,7 +104,7 @@ WRONG = [
     ("data.test_fraction", -0.1, "must be at least 0 and below 1", "Got -0.1"),
     ("data.test_fraction", NAN, "must be at least 0 and below 1", "Got nan"),
     ("data.standardize", 1, "must be true or false", "Got 1"),
-    ("model.kind", "hinge", "must be one of least_squares, logistic, softmax", "Got 'hinge'"),
+    ("model.kind", "hinge", "must be one of auto, least_squares, logistic, softmax", "Got 'hinge'"),
     ("model.l2", -1e-3, "must be at least 0 and finite", "Got -0.001"),
     ("model.l2", "small", "must be a number", "Got 'small'"),
     ("topology.kind", "line", "must be one of ring,", "Got 'line'"),
@@ -532,15 +532,13 @@ def test_observed_rates_without_effect_are_refused(method, why):
 
 @pytest.mark.parametrize("kind", ["exact_diffusion", "chebyshev"])
 def test_methods_in_step_are_saved_by_rounds(kind: str) -> None:
-    raw: dict[str, Any] = {"method": {"kind": kind}}
-    with pytest.raises(InputError, match=r"checkpoint\.every_s does not go with .*Use checkpoint\.every"):
-        parse_config({**raw, "checkpoint": {"every_s": 60.0}})
-    assert parse_config({**raw, "checkpoint": {"every": 60}}).checkpoint.every == 60
+    config = parse_config({"method": {"kind": kind}, "checkpoint": {"every": 60, "every_s": 60.0}})
+    assert (config.checkpoint.every, config.checkpoint.every_s) == (60, None)
 
 
 @pytest.mark.parametrize(("kind", "periods"), [("chebyshev", (10, None)), ("goco", (None, 60)), ("lbfgs", (None, 60))])
-def test_any_method_has_checkpoints_in_a_file_of_init(kind: str, periods: tuple[int | None, ...]) -> None:
-    found = parse_config({"edition": 2, "method": {"kind": kind}, "checkpoint": {"every_s": 60}}).checkpoint
+def test_any_method_takes_a_period_in_seconds(kind: str, periods: tuple[int | None, ...]) -> None:
+    found = parse_config({"method": {"kind": kind}, "checkpoint": {"every_s": 60}}).checkpoint
     assert (found.every, found.every_s) == periods
 
 

@@ -1,11 +1,10 @@
 import numpy as np
 import pytest
 import scipy.sparse as sp
-from experiment_tables import changed
+from experiment_tables import changed, plain_config
 from sklearn.datasets import dump_svmlight_file
 
 from goco_mpi.config.layout import lay_out, step_schedule
-from goco_mpi.config.reading import parse_config
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError
 
@@ -25,7 +24,7 @@ def configure(placement="pairwise_balanced", **tables):
         "model": {"kind": "least_squares", "l2": 0.2},
         "placement": {"kind": placement, "replication": 6 if placement == "bernoulli" else 3},
     }
-    return parse_config(changed(raw, **tables))
+    return plain_config(changed(raw, **tables))
 
 
 def coded_mean(problem, layout, params, rates):
@@ -204,7 +203,7 @@ def test_sparse_files_stay_sparse_through_the_whole_preparation(tmp_path):
         "data": {"source": str(tmp_path / "data.svm"), "shards": 5, "standardize": True, "partition": "by_label"},
         "model": {"kind": "logistic", "l2": 0.1},
     }
-    config = parse_config(raw)
+    config = plain_config(raw)
     layout, problem = lay_out(config, 4), load_problem(config)
     assert sp.issparse(problem.train.features)
     assert set(problem.train.targets) == {-1.0, 1.0}
@@ -217,23 +216,23 @@ def test_sparse_files_stay_sparse_through_the_whole_preparation(tmp_path):
 
 
 def test_labels_become_classes_for_classifiers_and_stay_numbers_for_regression():
-    digits = load_problem(parse_config({}))
+    digits = load_problem(plain_config({}))
     assert digits.objective.n_params == 65 * 10
     assert sorted(set(digits.train.targets)) == list(range(10))
-    cancer = load_problem(parse_config({"data": {"source": "breast_cancer"}, "model": {"kind": "logistic"}}))
+    cancer = load_problem(plain_config({"data": {"source": "breast_cancer"}, "model": {"kind": "logistic"}}))
     assert set(cancer.train.targets) == {-1.0, 1.0}
-    regression = load_problem(parse_config({"model": {"kind": "least_squares"}}))
+    regression = load_problem(plain_config({"model": {"kind": "least_squares"}}))
     assert regression.objective.n_params == 65
     assert sorted(set(regression.train.targets)) == list(range(10))
 
 
 def test_intercept_and_standardisation_follow_the_config():
-    bare = load_problem(parse_config({"data": {"intercept": False}}))
+    bare = load_problem(plain_config({"data": {"intercept": False}}))
     assert bare.train.features.shape[1] == 64
-    scaled = load_problem(parse_config({"data": {"standardize": True}})).train.features
+    scaled = load_problem(plain_config({"data": {"standardize": True}})).train.features
     np.testing.assert_allclose(scaled[:, :-1].mean(axis=0), 0.0, atol=1e-12)
     assert (scaled[:, -1] == 1.0).all()
-    assert (load_problem(parse_config({"data": {"standardize": True}})).test.features[:, -1] == 1.0).all()
+    assert (load_problem(plain_config({"data": {"standardize": True}})).test.features[:, -1] == 1.0).all()
 
 
 def test_optimum_is_below_the_loss_anywhere_nearby():
@@ -271,7 +270,7 @@ def test_optimum_is_below_the_loss_anywhere_nearby():
 )
 def test_a_config_that_does_not_fit_the_workers_is_refused(raw, n_workers, message):
     with pytest.raises(InputError, match=message):
-        lay_out(parse_config(raw), n_workers)
+        lay_out(plain_config(raw), n_workers)
 
 
 @pytest.mark.parametrize(
@@ -285,14 +284,14 @@ def test_a_config_that_does_not_fit_the_workers_is_refused(raw, n_workers, messa
 )
 def test_data_that_do_not_fit_the_config_are_refused(raw, message):
     with pytest.raises(InputError, match=message):
-        load_problem(parse_config(raw))
+        load_problem(plain_config(raw))
 
 
 def test_targets_that_are_nearly_all_different_are_no_classes(tmp_path):
     np.savez(tmp_path / "data.npz", features=np.ones((20, 2)), targets=np.arange(20) * 2 // 3)
     raw = {"data": {"source": str(tmp_path / "data.npz"), "shards": 2}}
     with pytest.raises(InputError, match=r"needs classes as targets. Got 13 different values in 20 samples"):
-        load_problem(parse_config(raw))
+        load_problem(plain_config(raw))
 
 
 def test_fingerprint_is_equal_for_equal_layouts_only():
@@ -326,7 +325,7 @@ def test_automatic_step_without_curvature_is_refused():
 
 @pytest.mark.parametrize("partition", ["iid", "by_label", "dirichlet"])
 def test_a_problem_s_gradient_dissimilarity_is_that_of_its_shards(partition):
-    config = parse_config(
+    config = plain_config(
         {"data": {"source": "breast_cancer", "standardize": True, "shards": 9, "partition": partition}}
     )
     problem = load_problem(config)
@@ -355,7 +354,7 @@ def test_gradients_of_all_workers_add_up_to_the_whole():
 
 def test_sorted_shards_are_more_dissimilar_than_mixed_ones():
     found = [
-        load_problem(parse_config({"data": {"source": "digits", "partition": kind}})).gradient_dissimilarity()
+        load_problem(plain_config({"data": {"source": "digits", "partition": kind}})).gradient_dissimilarity()
         for kind in ("iid", "dirichlet", "by_label")
     ]
     assert 10 * found[0] < 3 * found[1] < found[2]

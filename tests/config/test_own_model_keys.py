@@ -15,18 +15,17 @@ def read(tmp_path):
     return lambda *keys: read_config(tmp_path / "e.toml", keys, quiet=True)
 
 
-def test_own_model_has_goco_and_edition_4_by_default(read, tmp_path):
+def test_own_model_has_goco_by_default(read, tmp_path):
     config = read()
-    assert (config.method.kind, config.edition, config.model.kind) == ("goco", 4, f"{tmp_path / 'net.py'}:build")
+    assert (config.method.kind, config.model.kind) == ("goco", f"{tmp_path / 'net.py'}:build")
     assert parse_config(to_dict(config)) == config
-    assert read("edition=1").edition == parse_config({}).edition == 1
 
 
 def test_only_goco_with_copies_has_a_short_max_age(read):
     assert (read().method.max_age, read().method.age_grows, read("method.max_age=9").method.max_age) == (2, False, 9)
     for key in ("method.late_messages=skip", "placement.replication=1", "method.kind=dgd"):
         assert read(key).method.max_age == 30
-    assert parse_config({"edition": 4, "method": {"kind": "goco"}}).method.max_age == 30
+    assert parse_config({"method": {"kind": "goco"}}).method.max_age == 30
 
 
 @pytest.mark.parametrize("key", ["method.late_messages=use_older", "method.age_grows=false"])

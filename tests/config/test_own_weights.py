@@ -64,7 +64,7 @@ def test_all_forms_of_a_matrix_give_the_same_experiment(tmp_path):
 
 def test_a_stored_experiment_needs_no_file(tmp_path):
     np.save(tmp_path / "w.npy", ONE_WAY)
-    (tmp_path / "e.toml").write_text('topology = { kind = "matrix", matrix = "w.npy" }')
+    (tmp_path / "e.toml").write_text('data.source = "synthetic"\ntopology = { kind = "matrix", matrix = "w.npy" }')
     config = read_config(tmp_path / "e.toml")
     assert main(["check", str(tmp_path / "e.toml"), "--ranks", "3"]) == 0
     (tmp_path / "w.npy").unlink()

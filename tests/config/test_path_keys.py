@@ -35,7 +35,7 @@ def test_invalid_path_is_refused_with_its_key(tables, message):
 
 def test_path_has_rounds_for_each_of_its_fits():
     config = parse_config({"path": {"penalty": "l1", "values": [1, 0.1], "folds": 3}, "model": {"l1": 5.0}})
-    assert (config.rounds, config.model.l1, config.model.l2) == (7 * 200, 0.0, 0.0)
+    assert (config.rounds, config.model.l1, config.model.l2) == (7 * 200 + 230, 0.0, 0.0)  # 230 for the refit
     assert parse_config(to_dict(config)) == config
 
 

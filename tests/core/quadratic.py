@@ -1,11 +1,10 @@
 """Least squares with different shards on a simulated network, with results from theory for comparison."""
 
 import numpy as np
-from experiment_tables import changed
+from experiment_tables import changed, plain_config
 from hessians import hessian
 
 from goco_mpi.config.layout import lay_out
-from goco_mpi.config.reading import parse_config
 from goco_mpi.data.problem import load_problem
 from goco_mpi.simulate.matrix import stacked_method
 from goco_mpi.simulate.matrix_rounds import simulate
@@ -35,7 +34,7 @@ class Quadratic:
             "placement": {"replication": 3},
             "method": {"message_deadline_s": float("inf")},
         }
-        self.config = parse_config(changed(raw, **tables))
+        self.config = plain_config(changed(raw, **tables))
         self.layout, problem = lay_out(self.config, n_workers), load_problem(self.config)
         self.n_workers, self.n_params = n_workers, problem.objective.n_params
         self.local_objectives = [problem.local_objective(self.layout, worker) for worker in range(n_workers)]

@@ -7,12 +7,11 @@ from typing import Any
 import numpy as np
 import pytest
 import scipy.optimize
-from experiment_tables import changed
+from experiment_tables import changed, plain_config
 from hessians import hessian
 
 from goco_mpi import minimize
 from goco_mpi.config.layout import lay_out
-from goco_mpi.config.reading import parse_config
 from goco_mpi.core.methods import lbfgs
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError
@@ -41,7 +40,7 @@ PROBLEMS = {"logistic": {}, "least squares": LEAST_SQUARES, "softmax": DIGITS, "
 
 def optimum(tables: dict[str, Any]) -> tuple[np.ndarray, float]:
     """Return the minimiser that scipy finds with the exact Hessian, and F there."""
-    problem = load_problem(parse_config(tables))
+    problem = load_problem(plain_config(tables))
     objective, rows = problem.objective, problem.pooled_rows()
     found = scipy.optimize.minimize(
         lambda x: objective.loss(x, rows),
@@ -61,7 +60,7 @@ def optimum(tables: dict[str, Any]) -> tuple[np.ndarray, float]:
 def test_the_result_is_the_optimum_that_scipy_finds(name: str) -> None:
     tables = changed(RAW, **PROBLEMS[name], method={"tolerance": 1e-12})
     params, loss = optimum(tables)
-    found = simulate_experiment(parse_config(tables), 4)
+    found = simulate_experiment(plain_config(tables), 4)
     assert found.stopped_by == "tolerance"
     assert found.history[-1]["loss"] == pytest.approx(loss, rel=1e-12)
     np.testing.assert_allclose(found.stacked_params[0], params, rtol=0, atol=1e-10 * np.abs(params).max())
@@ -70,7 +69,7 @@ def test_the_result_is_the_optimum_that_scipy_finds(name: str) -> None:
 @pytest.mark.medium
 @pytest.mark.parametrize("name", PROBLEMS)
 def test_the_defaults_converge(name: str) -> None:
-    found = simulate_experiment(parse_config(changed(RAW, **PROBLEMS[name], record={"optimum": True})), 8)
+    found = simulate_experiment(plain_config(changed(RAW, **PROBLEMS[name], record={"optimum": True})), 8)
     assert found.stopped_by == "tolerance"
     assert found.loss_optimum is not None
     assert found.history[-1]["loss"] - found.loss_optimum <= 1e-10 * (found.history[0]["loss"] - found.loss_optimum)
@@ -81,7 +80,7 @@ def test_the_defaults_converge(name: str) -> None:
     ("n_ranks", "n_shards", "name"), [(4, 28, "many rows"), (3, 20, "sparse"), (7, 40, "logistic")]
 )
 def test_both_holders_of_a_shard_compute_the_same_bits(n_ranks: int, n_shards: int, name: str) -> None:
-    simulation = Simulation(parse_config(changed(changed(RAW, **PROBLEMS[name]), data={"shards": n_shards})), n_ranks)
+    simulation = Simulation(plain_config(changed(changed(RAW, **PROBLEMS[name]), data={"shards": n_shards})), n_ranks)
     layout, holders, stages = simulation.layout, PieceHolders(n_shards, n_ranks), set()
     method, start = layout.method, np.zeros(simulation.problem.objective.n_params)
     contexts = [layout.context(rank, local) for rank, local in enumerate(simulation.local_objectives)]
@@ -106,7 +105,7 @@ def test_both_holders_of_a_shard_compute_the_same_bits(n_ranks: int, n_shards: i
 def test_least_squares_needs_one_step() -> None:
     tables = changed(RAW, **LEAST_SQUARES)
     expected, _ = optimum(tables)
-    simulation = Simulation(parse_config(tables), 4)
+    simulation = Simulation(plain_config(tables), 4)
     method, contexts = simulation.layout.method, simulation.contexts
     state = method.start(np.zeros(len(expected)), contexts[0])
     for _ in ("columns", "gradient", "hessian", "gradient"):
@@ -122,7 +121,7 @@ def test_points_rotate_with_the_features(tmp_path: Path) -> None:
     for turn in (np.eye(20), rotation):
         np.savez(tmp_path / "data.npz", features=features @ turn, targets=targets)
         data = {"source": str(tmp_path / "data.npz"), "intercept": False, "standardize": False}
-        simulation = Simulation(parse_config({**RAW, "data": data, "model": {"kind": "least_squares"}}), 3)
+        simulation = Simulation(plain_config({**RAW, "data": data, "model": {"kind": "least_squares"}}), 3)
         method, contexts = simulation.layout.method, simulation.contexts
         state = method.start(np.zeros(20), contexts[0])
         points = []
@@ -140,7 +139,7 @@ RANDOM = {"kind": "delays", "probability": 0.3, "delay_s": 1.0, "work_s": 0.1}
 @pytest.mark.medium
 @pytest.mark.parametrize("inject", [{}, SLOW, RANDOM], ids=["nobody slow", "one slow", "random delays"])
 def test_delays_do_not_change_the_result(inject: dict[str, Any]) -> None:
-    config = parse_config(changed(RAW, inject=inject))
+    config = plain_config(changed(RAW, inject=inject))
     expected = simulate_experiment(config, 8)
     found = simulate_in_time(config, 8).outcome
     assert found.stopped_by == "tolerance"
@@ -149,7 +148,7 @@ def test_delays_do_not_change_the_result(inject: dict[str, Any]) -> None:
 
 
 def test_without_slow_ranks_each_computes_its_own_pieces_alone() -> None:
-    for row in simulate_in_time(parse_config(changed(RAW, data={"shards": 16})), 8).outcome.ranks:
+    for row in simulate_in_time(plain_config(changed(RAW, data={"shards": 16})), 8).outcome.ranks:
         assert row["gradients"] > 0
         assert row["partial_gradients"] == row["late_gradients"] == 0
         assert row["shard_gradients"] == 2 * row["gradients"]
@@ -160,7 +159,7 @@ def test_one_slow_rank_costs_at_most_a_quarter_gradient() -> None:
     seconds = {}
     for factor in (1.0, 10.0, 1000.0):
         slow = {**SLOW, "factor": factor, "work_s": 0.0}
-        seconds[factor] = simulate_in_time(parse_config(changed(RAW, inject=slow)), 8).outcome.history[-1]["wall_s"]
+        seconds[factor] = simulate_in_time(plain_config(changed(RAW, inject=slow)), 8).outcome.history[-1]["wall_s"]
     assert seconds[10.0] <= 1.25 * seconds[1.0]
     assert seconds[1000.0] <= 1.25 * seconds[1.0]
 
@@ -170,7 +169,7 @@ def test_two_endless_holders_of_a_piece_are_an_error(tmp_path: Path) -> None:
     for n_failed in (1, 2):
         trace = tmp_path / f"{n_failed}.txt"
         np.savetxt(trace, [[np.inf] * n_failed + [0.1] * (8 - n_failed)])
-        config = parse_config(changed(RAW, simulate={"trace": str(trace)}))
+        config = plain_config(changed(RAW, simulate={"trace": str(trace)}))
         if n_failed == 1:
             assert simulate_in_time(config, 8).outcome.stopped_by == "tolerance"
         else:
@@ -180,7 +179,7 @@ def test_two_endless_holders_of_a_piece_are_an_error(tmp_path: Path) -> None:
 
 def test_a_loss_that_is_not_finite_ends_the_run() -> None:
     tables = changed(RAW, data={"standardize": False}, model={"kind": "least_squares"})
-    simulation = Simulation(parse_config(tables), 2)
+    simulation = Simulation(plain_config(tables), 2)
     method = simulation.layout.method
     state = method.start(np.full(simulation.problem.objective.n_params, 1e200), simulation.contexts[0])
     for _ in ("columns", "gradient"):
@@ -190,7 +189,7 @@ def test_a_loss_that_is_not_finite_ends_the_run() -> None:
 
 def test_without_standby_holders_the_result_is_the_same() -> None:
     tables = changed(RAW, data={"shards": 16})
-    both = [simulate_experiment(parse_config(changed(tables, placement={"replication": n})), 4) for n in (1, 2)]
+    both = [simulate_experiment(plain_config(changed(tables, placement={"replication": n})), 4) for n in (1, 2)]
     np.testing.assert_array_equal(both[0].stacked_params, both[1].stacked_params)
 
 
@@ -198,7 +197,7 @@ def test_without_standby_holders_all_wait_for_a_slow_rank() -> None:
     tables = changed(RAW, placement={"replication": 1})
     seconds = [
         simulate_in_time(
-            parse_config(changed(tables, inject={**SLOW, "factor": factor, "work_s": 0.0})), 8
+            plain_config(changed(tables, inject={**SLOW, "factor": factor, "work_s": 0.0})), 8
         ).outcome.wall_s
         for factor in (1.0, 10.0)
     ]
@@ -221,14 +220,14 @@ def test_a_wrong_gradient_is_no_convergence() -> None:
 @pytest.mark.parametrize("l2", [1e-3, 1e-6])
 def test_features_may_have_very_different_scales(l2: float) -> None:
     tables = changed(RAW, data={"standardize": False}, model={"l2": l2})
-    found = simulate_experiment(parse_config(tables), 4)
+    found = simulate_experiment(plain_config(tables), 4)
     assert found.stopped_by == "tolerance"
     assert found.history[-1]["round"] < 40
 
 
 def test_the_default_number_of_shards_depends_on_the_ranks() -> None:
-    assert [lay_out(parse_config(RAW), n).placement.n_shards for n in (1, 8)] == [1, 56]
-    assert lay_out(parse_config(changed(RAW, data={"shards": 9})), 8).placement.n_shards == 9
+    assert [lay_out(plain_config(RAW), n).placement.n_shards for n in (1, 8)] == [1, 56]
+    assert lay_out(plain_config(changed(RAW, data={"shards": 9})), 8).placement.n_shards == 9
 
 
 class WholeLoss:
@@ -241,6 +240,6 @@ class WholeLoss:
 
 
 def test_an_objective_without_the_loss_of_single_shards_is_refused() -> None:
-    context = dataclasses.replace(Simulation(parse_config(RAW), 2).contexts[0], local=WholeLoss(), problem=None)  # type: ignore[arg-type]
+    context = dataclasses.replace(Simulation(plain_config(RAW), 2).contexts[0], local=WholeLoss(), problem=None)  # type: ignore[arg-type]
     with pytest.raises(InputError, match=r"needs the loss of each shard\. WholeLoss only has"):
         lbfgs.Lbfgs(1e-9).start(np.zeros(1), context)

@@ -40,8 +40,8 @@ def test_pairs_of_eight_ranks_share_one_piece_each() -> None:
     assert set(shared.values()) == {1}
 
 
-def on_nodes(n_ranks: int, per_node: int, edition: int = 2, kind: str = "lbfgs", **placement: int):
-    config = parse_config({"edition": edition, "method": {"kind": kind}, "placement": placement})
+def on_nodes(n_ranks: int, per_node: int, kind: str = "lbfgs", **placement: int):
+    config = parse_config({"method": {"kind": kind}, "placement": placement})
     return lay_out(with_hosts(config, [str(rank // per_node) for rank in range(n_ranks)]), n_ranks)
 
 
@@ -72,11 +72,8 @@ def test_three_copies_are_on_three_nodes() -> None:
     assert {len({rank // 8 for rank in holders.holders(piece)}) for piece in range(holders.n_pieces)} == {3}
 
 
-def test_edition_one_keeps_its_holders_and_copies() -> None:
-    holders = on_nodes(32, 8, edition=1).piece_holders
-    assert [holders.holders(piece) for piece in (0, 6, 7, 55, 56)] == [[0, 8], [0, 14], [1, 8], [7, 14], [8, 16]]
-    copies = [on_nodes(n_ranks, 2, edition).piece_holders.copies for edition in (1, 2) for n_ranks in (102, 202)]
-    assert copies == [3, 3, 2, 3]
+def test_more_than_100_nodes_get_a_third_copy() -> None:
+    assert [on_nodes(n_ranks, 2).piece_holders.copies for n_ranks in (102, 202)] == [2, 3]
 
 
 @pytest.mark.medium

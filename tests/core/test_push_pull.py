@@ -4,9 +4,9 @@ import itertools
 
 import numpy as np
 import pytest
+from experiment_tables import plain_config
 
 from goco_mpi.config.layout import lay_out
-from goco_mpi.config.reading import parse_config
 from goco_mpi.core import mixing_matrix, topology
 from goco_mpi.core.methods import Gradient, WorkerContext
 from goco_mpi.core.methods.push_pull import PushPull
@@ -136,7 +136,7 @@ class Heterogeneous:
 
     def gaps(self, method, step_size, n_rounds):
         """Return the largest suboptimality of a worker in every round, relative to the first."""
-        config = parse_config({**self.raw, "method": {"kind": method}})
+        config = plain_config({**self.raw, "method": {"kind": method}})
         layout, problem = lay_out(config, 32), load_problem(config)
         rows = problem.pooled_rows()
         weighted = rows.weights[:, None] * rows.features

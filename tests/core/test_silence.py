@@ -11,7 +11,6 @@ from goco_mpi.core.completion_rates import RateEstimate
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.silence import Silence
 from goco_mpi.core.topology import ring
-from goco_mpi.simulate.sweeps.sweep_identity import identities
 
 
 def limits(tables):
@@ -41,14 +40,6 @@ def test_a_limit_that_is_changed_in_a_record_holds():
     tables = to_dict(parse_config({"method": {"kind": "goco"}}))
     tables["method"]["max_age"] = 7
     assert limits(tables) == [7, 7]
-
-
-def test_a_sweep_tells_the_defaults_from_those_of_earlier_releases():
-    inject, options = {"kind": "slow", "ranks": [1]}, [{}, {"max_age": 30}, {"rates": "stated"}, {"rates": "recent"}]
-    configs = [parse_config({"method": {"kind": "goco", **one}, "inject": inject}) for one in options]
-    found = [identities(config, 4, "time") for config in configs]
-    assert len({found[0][1], *(names[0] for names in found)}) == 5
-    assert found[0][1] == found[1][1] == found[2][1] == "d38e2c97e071c1ad"  # as in 0.4.0
 
 
 def test_news_from_afar_is_no_silence_and_a_mark_travels():

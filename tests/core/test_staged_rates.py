@@ -69,8 +69,8 @@ def test_stage_or_momentum_without_effect_is_refused(method, text):
 
 
 @pytest.mark.variants("all")
-@pytest.mark.parametrize(("kind", "edition", "kept"), [("goco", 3, 0.0), ("goco", 4, 0.7), ("qg_momentum", 4, 0.0)])
-def test_allreduce_inherits_momentum_of_goco_from_edition_4(kind, edition, kept):
-    tables = {"edition": edition, "method": {"kind": kind, "momentum": 0.7}}
+@pytest.mark.parametrize(("kind", "kept"), [("goco", 0.7), ("qg_momentum", 0.0)])
+def test_allreduce_inherits_only_the_momentum_of_goco(kind, kept):
+    tables = {"method": {"kind": kind, "momentum": 0.7}}
     change_keys(tables, {"method.kind": "allreduce"})
     assert parse_config(tables).method.momentum == kept

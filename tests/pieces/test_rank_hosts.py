@@ -23,8 +23,8 @@ def layouts(n_random):
         yield "".join(rng.sample(hosts, len(hosts)) if rng.random() < 0.7 else hosts)
 
 
-def layout_on(hosts, kind="lbfgs", edition=3, **placement):
-    config = parse_config({"edition": edition, "method": {"kind": kind}, "placement": placement})
+def layout_on(hosts, kind="lbfgs", **placement):
+    config = parse_config({"method": {"kind": kind}, "placement": placement})
     return lay_out(with_hosts(config, hosts), len(hosts))
 
 
@@ -68,7 +68,7 @@ def check(hosts, needed, notice):
 def test_sums_spare_each_small_host_and_name_the_others():
     rng = random.Random(1)
     for hosts in layouts(40):
-        layout = layout_on(hosts, edition=rng.choice([1, 3]), replication=min(rng.choice([2, 2, 3]), len(hosts)))
+        layout = layout_on(hosts, replication=min(rng.choice([2, 2, 3]), len(hosts)))
         check(hosts, needed_hosts(hosts, sums_survive, layout.piece_holders), layout.hosts_notice(hosts))
         holders = PieceHolders(2 * len(hosts), len(hosts), n_groups=max(len(hosts) // 8, 1)).on_hosts(hosts)
         check(hosts, needed_hosts(hosts, sums_survive, holders), holders.hosts_notice(hosts))

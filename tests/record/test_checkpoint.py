@@ -202,7 +202,7 @@ def test_mean_params_leave_out_damaged_files(tmp_path: Path, how: str) -> None:
     [
         ({"data": {"shards": 12}}, "data.shards was nothing. Got 12"),
         ({"seed": 1}, "seed was 0. Got 1"),
-        ({"edition": 4}, "edition was 1. Got 4"),
+        ({"model": {"kind": "logistic"}}, "model.kind was 'softmax'. Got 'logistic'"),
         ({"method": {"message_deadline_s": 0.5}}, "method.message_deadline_s was nothing. Got 0.5"),
         ({"topology": {"kind": "edges", "edges": [[0, 1], [1, 2]]}}, "topology.edges was"),
     ],

@@ -11,6 +11,7 @@ from unittest import mock
 
 import numpy as np
 import pytest
+from experiment_tables import plain
 from msgspec.structs import replace
 
 from goco_mpi import LinearRegression, load_model, partial_mean, train
@@ -22,7 +23,7 @@ from goco_mpi.record import atomic_files, checkpoint_files, claim, loop_director
 from goco_mpi.record.claim import Claim
 from goco_mpi.record.flatten import flatten
 
-EXPERIMENT = {"rounds": 6, "method": {"kind": "allreduce"}, "checkpoint": {"every": 1}}
+EXPERIMENT = plain({"rounds": 6, "method": {"kind": "allreduce"}, "checkpoint": {"every": 1}})
 X = np.random.default_rng(0).normal(size=(40, 3))
 
 
@@ -160,7 +161,7 @@ def run_loop(out, meanwhile=lambda: None):
 def test_a_second_job_is_refused_and_changes_nothing(kind, tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(claim, "PERIOD_S", 0.01)
     out, file = tmp_path / "out", tmp_path / "experiment.toml"
-    file.write_text("rounds = 2")
+    file.write_text('rounds = 2\ndata.source = "synthetic"')
     start = {
         "run": lambda: train(EXPERIMENT, out=out, resume=True),
         "forced run": lambda: train(EXPERIMENT, out=out, force=True),

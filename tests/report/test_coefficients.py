@@ -34,7 +34,7 @@ def run(goco):
     frame = pd.DataFrame({"year": rng.integers(2000, 2020, 90), "zip": rng.choice(["007", "=A1", "x"], 90)})
     frame.assign(y=5 + 0.25 * frame.year + 3 * (frame.zip == "007") - (frame.zip == "x")).to_csv("t.csv", index=False)
     Path("e.toml").write_text(
-        '[data]\nsource = "t.csv"\ntarget = "y"\nstandardize = true\n[model]\nkind = "least_squares"\n'
+        '[data]\nsource = "t.csv"\ntarget = "y"\nstandardize = true\n[model]\nkind = "least_squares"\nl2 = 0.0\n'
     )
     goco("simulate e.toml --ranks 2 --time")
     return "runs/e"
@@ -52,7 +52,7 @@ def test_coefficients_have_names_and_units_of_the_data(goco, run):
     assert "relative to zip==A1" in printed
     goco(f"report {run} --base zip==A1 --coefficients c.csv")
     titles, *found = rows("c.csv")
-    assert titles == ["name", "column", "value", "coefficient"]
+    assert titles == ["name", "column", "value", "coefficient", "if_missing"]
     assert [row[:3] for row in found[:4]] == [
         ["intercept", "", ""],
         ["year", "year", ""],
@@ -72,8 +72,7 @@ def test_record_without_a_baseline_still_opens(goco, run):
     assert "baseline" not in goco(f"report {run}")
 
 
-@pytest.mark.parametrize(("edition", "option"), [(2, "--if-missing"), (3, "")])
-def test_rows_with_gaps_are_scored_from_the_file(goco, edition, option):
+def test_rows_with_gaps_are_scored_from_the_file(goco):
     rng, n = np.random.default_rng(0), 200
     numbers, words = ["age", "height", "day"], ["city", "plan"]
     frame = pd.DataFrame({"age": rng.normal(40, 9, n), "height": rng.normal(170, 9, n), "day": rng.integers(0, 900, n)})
@@ -87,10 +86,8 @@ def test_rows_with_gaps_are_scored_from_the_file(goco, edition, option):
     new = new.mask(np.vstack([np.eye(5), np.ones(5), np.zeros(5)]).astype(bool))
     new.to_csv("new.csv", index=False)
     Path("e.toml").write_text('[data]\nsource = "t.csv"\ntarget = "y"\n[model]\nkind = "least_squares"\nl2 = 0.01\n')
-    goco(f"simulate e.toml --ranks 1 --out run --set edition={edition}")
-    goco("report run --coefficients plain.csv")
-    assert rows("plain.csv")[0][-1] == ("coefficient" if option else "if_missing")
-    goco(f"report run --coefficients c.csv {option}")
+    goco("simulate e.toml --ranks 1 --out run")
+    goco("report run --coefficients c.csv")
     goco("predict run new.csv --out p.csv")
 
     new["day"] = (new.day - pd.Timestamp("1970-01-01")).dt.days

@@ -19,9 +19,8 @@ pytest.importorskip("jinja2", reason="pages need the extra [report]")
 
 N_RANKS = 2
 EXPERIMENT = """\
-edition = 2
 data = {target = "y", test_fraction = 0.2}
-model = {kind = "least_squares", search = "auto"}
+model = {kind = "least_squares", search = true, refit = false, scaled_penalty = false}
 """
 GOSSIP = re.compile(r"(?i)gossip|consensus|mix|neighbo|message|\bages\b|deadline|learning.rate|suspect|topology|graph")
 
@@ -102,8 +101,9 @@ def test_only_a_history_of_one_fit_gets_curves(report, given, searched):
     assert "and the remaining error is" in page
 
 
-def test_one_held_out_part_has_no_standard_error(report, searched):
-    for text in report(searched):
+def test_one_held_out_part_has_no_standard_error(report, run_experiment, source, searched):
+    assert all("held-out mean squared error standard error not 0" in text for text in report(searched))
+    for text in report(run_experiment("one_part", source, "path.penalty=l2", "path.folds=1", "path.count=3")):
         assert "held-out mean squared error not 0" in text
         assert "standard error" not in text
 
@@ -169,7 +169,7 @@ def test_unfinished_search_shows_only_scored_fits(report, changed, searched):
 
 @pytest.mark.medium
 def test_score_is_attributed_to_the_fit_without_test_rows(report, changed, run_experiment, source, searched):
-    run = run_experiment("all_rows", source, "edition=3")
+    run = run_experiment("all_rows", source, "model.refit=true")
     sentence = refit_text(result_of(run))
     for text in report(run):
         assert text.index("test score R2") < text.index(sentence) < text.index("name coefficient")
@@ -181,7 +181,7 @@ def test_score_is_attributed_to_the_fit_without_test_rows(report, changed, run_e
 
 @pytest.mark.medium
 def test_stopped_search_shows_its_best_model_so_far(report, run_experiment, source):
-    run = run_experiment("stopped", source, "edition=3", "rounds=40")
+    run = run_experiment("stopped", source, "model.refit=true", "rounds=40")
     strength = result_of(run)["path"]["so_far"]
     for text in report(run):
         assert f"penalty model.l2 = {strength:g} (the best so far)" in text

@@ -31,7 +31,9 @@ def train(capsys):
 
     def printed(frame, kind, *settings, command="run"):
         frame.to_csv("t.csv", index=False)
-        Path("e.toml").write_text(f'edition = 3\ndata = {{source = "t.csv", target = "y"}}\nmodel.kind = "{kind}"')
+        Path("e.toml").write_text(
+            f'data = {{source = "t.csv", target = "y"}}\nmodel = {{kind = "{kind}", search = false}}'
+        )
         assert main([*command.split(), "e.toml", "--out", "out", *(f"--set={one}" for one in settings)]) == 0
         return capsys.readouterr().out
 

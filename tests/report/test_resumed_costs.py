@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from experiment_tables import plain_config
 
 from goco_mpi.cli.main import main
-from goco_mpi.config.reading import parse_config
 from goco_mpi.record.run_directory import read_run, write_run
 from goco_mpi.report import run_report
 from goco_mpi.report.curves import curves, progress_of, resolution
@@ -18,7 +18,7 @@ from goco_mpi.simulate.simulated_seconds import simulate_in_time
 def write(tmp_path):
     def written(name, rounds, missing=None, optimum=0.0, every=1, n_ranks=2):
         """Write a run with the loss 1 / (1 + round)."""
-        config = parse_config({"rounds": 2, "method": {"kind": "allreduce"}, "record": {"every": every}})
+        config = plain_config({"rounds": 2, "method": {"kind": "allreduce"}, "record": {"every": every}})
         outcome = simulate_in_time(config, n_ranks).outcome
         rows = [{**outcome.history[0], "round": one, "wall_s": one / 10, "loss": 1 / (1 + one)} for one in rounds]
         outcome = replace(outcome, history=rows, loss_start=1.0, loss_optimum=optimum, rows_missing_before=missing)

@@ -11,6 +11,13 @@ from goco_mpi.report import figures, score_curves
 from goco_mpi.report.comparison import Variant
 
 NAN = np.nan
+EXPERIMENT = """\
+rounds = 4
+record.every = 1
+data.source = "digits"
+model.search = false
+method.kind = "goco"
+"""
 
 
 def history(scores, seconds=1.0):
@@ -29,7 +36,7 @@ def panels(monkeypatch):
 @pytest.fixture
 def simulate(tmp_path):
     def simulated(name, text=""):
-        (tmp_path / "e.toml").write_text(f'rounds = 4\nrecord.every = 1\nmethod.kind = "goco"\n{text}')
+        (tmp_path / "e.toml").write_text(EXPERIMENT + text)
         assert main(["simulate", str(tmp_path / "e.toml"), "--ranks", "2", "--out", str(tmp_path / name)]) == 0
         return str(tmp_path / name)
 

@@ -38,7 +38,7 @@ def trained(request, tmp_path_factory):
     np.savetxt(directory / "t.csv", rows, "%g", ",", header="a,b,y", comments="")
     experiment = {
         "data": {"source": str(directory / "t.csv"), "target": "y", "test_fraction": 0.2},
-        "model": {"kind": "logistic"},
+        "model": {"kind": "logistic", "search": False},
         "method": {"kind": request.param},
         "stop": {"time_limit_s": 1e-9},
     }
@@ -107,7 +107,7 @@ def test_reports_and_comparisons_warn_once(stopped, goco):
 @pytest.mark.medium
 def test_the_times_of_an_unfinished_run_come_with_a_warning(tmp_path, monkeypatch, goco, mpiexec):
     monkeypatch.chdir(tmp_path)
-    Path("e.toml").write_text('rounds = 20\nmethod.kind = "goco"\nrecord.timeline = true')
+    Path("e.toml").write_text('rounds = 20\ndata.source = "synthetic"\nmethod.kind = "goco"\nrecord.timeline = true')
     command = [*mpiexec, "-n", "2", sys.executable, "-m", "goco_mpi", "run", "e.toml", "--out", "other"]
     subprocess.run(command, capture_output=True, timeout=60, check=True)
     change(run := shutil.copytree(Path("other"), Path("run")), "result", stopped_by="signal")

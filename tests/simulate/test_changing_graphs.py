@@ -2,14 +2,13 @@
 
 import numpy as np
 import pytest
-from experiment_tables import changed
+from experiment_tables import changed, plain_config
 from given_weights import circulant, descend, fastest_mixing_graph, random_matrices, table_of
 
 from goco_mpi.api import _custom_objective
 from goco_mpi.cli.main import main
 from goco_mpi.config import given_weights
 from goco_mpi.config.layout import lay_out
-from goco_mpi.config.reading import parse_config
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.errors import InputError
 from goco_mpi.record.bias import _missed_links
@@ -38,7 +37,7 @@ class Quadratic:
 def workers(topology, shards, n_ranks, **tables):
     """Return the layout, the contexts and the mixings of ranks with these shards."""
     raw = {"data": {"shards": len(shards)}, "topology": topology, "method": {"kind": "dgd"}, **tables}
-    layout, start = lay_out(parse_config(raw), n_ranks), np.zeros_like(shards[0][1])
+    layout, start = lay_out(plain_config(raw), n_ranks), np.zeros_like(shards[0][1])
     contexts = [layout.context(i, _custom_objective(Quadratic(), start, shards, layout, i)) for i in range(n_ranks)]
     return layout, contexts, [layout.mixing(i) for i in range(n_ranks)]
 
@@ -54,7 +53,7 @@ def in_lockstep(topology, shards, step_size, n_rounds):
 def experiment(topology, **tables):
     raw = {"rounds": 30, "data": {"source": "diabetes", "standardize": True, "partition": "by_label"}}
     raw |= {"model": {"kind": "least_squares"}, "method": {"kind": "goco"}, "topology": topology}
-    return parse_config(changed(raw, **tables))
+    return plain_config(changed(raw, **tables))
 
 
 @pytest.mark.variants(4)
@@ -240,7 +239,8 @@ def test_a_sweep_varies_matrices_and_notices_a_changed_file(tmp_path):
 def test_the_page_names_the_period_and_shortens_the_schedule(tmp_path):
     ring = [[i, (i + 1) % 32, 0.5] for i in range(32)]
     path, out, page = (str(tmp_path / name) for name in ("e.toml", "run", "page.html"))
-    (tmp_path / "e.toml").write_text(f'rounds = 4\ntopology = {{ kind = "schedule", schedule = [{ring}, []] }}')
+    topology = f'topology = {{ kind = "schedule", schedule = [{ring}, []] }}'
+    (tmp_path / "e.toml").write_text(f'rounds = 4\ndata.source = "synthetic"\n{topology}')
     assert main(["simulate", path, "--ranks", "32", "--out", out]) == main(["report", out, "--html", page]) == 0
     text = (tmp_path / "page.html").read_text()
     assert "for a period of 2 rounds" in text

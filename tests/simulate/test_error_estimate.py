@@ -1,12 +1,12 @@
-"""From edition 4 on, two sums judge the result of preconditioned gossip on many rows."""
+"""Two sums judge the result of preconditioned gossip on many rows."""
 
 import numpy as np
 import pandas as pd
 import pytest
 import scipy_optimum
+from experiment_tables import plain_config
 
 from goco_mpi.config import layout
-from goco_mpi.config.reading import parse_config
 from goco_mpi.data.problem import load_problem
 from goco_mpi.linear.error_estimate import DOUBT
 from goco_mpi.simulate import simulated_rounds
@@ -18,10 +18,10 @@ def all_data_are_large(monkeypatch):
     monkeypatch.setattr(layout, "MIN_ROWS_WITHOUT_PROOF", 0)
 
 
-def experiment(data, kind, rounds, edition=4, **keys):
+def experiment(data, kind, rounds, **keys):
     method = {"kind": "goco", "preconditioned": True, "average": True, "tolerance": 0.03, **keys}
-    tables = {"edition": edition, "rounds": rounds, "data": data, "model": {"kind": kind}, "method": method}
-    return parse_config(tables | {"inject": {"kind": "bernoulli", "probability": 0.3}})
+    tables = {"rounds": rounds, "data": data, "model": {"kind": kind}, "method": method}
+    return plain_config(tables | {"inject": {"kind": "bernoulli", "probability": 0.3}})
 
 
 def error_of(config, outcome):
@@ -56,10 +56,9 @@ def test_the_verdict_on_rare_categories_is_true(tmp_path, rounds):
     assert outcome.converged == is_near == (rounds == 200)
 
 
-@pytest.mark.parametrize(("edition", "min_rows"), [(3, 0), (4, 10_000)])
-def test_earlier_editions_and_few_rows_keep_the_exact_solver(monkeypatch, edition, min_rows):
+def test_few_rows_keep_the_exact_solver(monkeypatch):
     monkeypatch.delattr(simulated_rounds, "estimate")
-    monkeypatch.setattr(layout, "MIN_ROWS_WITHOUT_PROOF", min_rows)
-    config = experiment({"source": "breast_cancer", "standardize": True}, "logistic", 2, edition)
+    monkeypatch.setattr(layout, "MIN_ROWS_WITHOUT_PROOF", 10_000)
+    config = experiment({"source": "breast_cancer", "standardize": True}, "logistic", 2)
     outcome = simulate_experiment(config, 4)
     assert outcome.remaining_error == pytest.approx(error_of(config, outcome), rel=0.2)

@@ -2,9 +2,9 @@
 
 import numpy as np
 import pytest
+from experiment_tables import plain_config
 from sklearn.linear_model import LogisticRegression, TweedieRegressor
 
-from goco_mpi.config.reading import parse_config
 from goco_mpi.core.methods import Gradient
 from goco_mpi.core.mixing import Received
 from goco_mpi.core.share_models.held_shares import HeldShares
@@ -35,7 +35,7 @@ def experiment(folder, kind, x, y, late=0.0, seed=0):
     np.savez(folder / "rows.npz", features=x, targets=y)
     data = {"source": str(folder / "rows.npz"), "partition": "by_label", "test_fraction": 0.0, "standardize": False}
     tables = {"data": data, "model": {"kind": kind, "l2": L2}, "method": {"kind": "goco_exact"}, "seed": seed}
-    return parse_config(tables | ({"inject": {"kind": "bernoulli", "probability": late}} if late else {}))
+    return plain_config(tables | ({"inject": {"kind": "bernoulli", "probability": late}} if late else {}))
 
 
 def rounds_to_optimum(folder, kind, x, y, n_ranks, late=0.0, seed=0):
@@ -137,7 +137,7 @@ def test_rows_stop_before_their_derivatives_overflow(power):
 def test_an_old_model_is_renewed_while_others_keep_changing():
     """The ranks may have different models of a frozen holder, and would then compute another share for ever."""
     tables = {"data": {"source": "diabetes"}, "model": {"kind": "least_squares"}, "method": {"kind": "goco_exact"}}
-    simulation = Simulation(parse_config(tables), 2)
+    simulation = Simulation(plain_config(tables), 2)
     method, context = simulation.method, simulation.contexts[0]
     state, message = method.start(simulation.start, context), np.empty(method.message_size_in(context))
     for round_ in range(21):

@@ -2,11 +2,11 @@
 
 import numpy as np
 import pytest
+from experiment_tables import plain_config
 
 from benchmarks.stalls import stalling
 from goco_mpi import load_model
 from goco_mpi.cli.experiment_commands import print_result
-from goco_mpi.config.reading import parse_config
 from goco_mpi.core.mixing import Received
 from goco_mpi.errors import InputError
 from goco_mpi.record.result import read_result, result_of
@@ -32,7 +32,7 @@ def frozen(table, method, until=FOR_EVER, rank=1, rounds=170, **tables):
     """Return config and outcome of a run in which a rank stands still from its second round."""
     data = {"source": table[0], "test_fraction": 0.0, "shards": 8, "partition": "by_label"}
     common = {"data": data, "model": {"kind": "least_squares", "l2": 0.0}, "simulate": {"gradient_s": ROUND_S / 2}}
-    config = parse_config({**common, "rounds": rounds, "method": {"learning_rate": 0.2, **method}, **tables})
+    config = plain_config({**common, "rounds": rounds, "method": {"learning_rate": 0.2, **method}, **tables})
     network = stalling(lambda one: [(1.2 * ROUND_S, until * ROUND_S)] if one == rank else [])
     return config, simulate_in_time(config, 4, network=network).outcome
 
@@ -60,7 +60,7 @@ def test_the_copies_of_push_pull_reach_the_optimum(table, until):
 def test_push_pull_weighs_all_shards_equally_and_none_more():
     """Larger weights make real runs oscillate, in which many messages are late."""
     tables = {"data": {"source": "diabetes"}, "model": {"kind": "least_squares"}, "method": {"kind": "push_pull"}}
-    simulation, working = Simulation(parse_config(tables), 4), (0, 2, 3)
+    simulation, working = Simulation(plain_config(tables), 4), (0, 2, 3)
     method, contexts, layout = simulation.method, simulation.contexts, simulation.layout
     states = {rank: method.start(simulation.start, contexts[rank]) for rank in working}
     sent = {rank: np.empty(method.message_size_in(contexts[rank])) for rank in working}

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 from experiment_tables import changed
 
-from goco_mpi.cli import init_trials
+from goco_mpi.cli import momentum_trial
 from goco_mpi.cli.main import main
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
@@ -142,7 +142,7 @@ def test_a_plan_keeps_the_momentum_for_goco():
     ids=["separable", "overlapping", "too large for a trial", "too small for a trial"],
 )
 def test_init_writes_momentum_only_after_a_slow_trial(n_rows, noise, max_size, momentum, tmp_path, capsys, monkeypatch):
-    monkeypatch.setattr(init_trials, "MAX_TRIAL_SIZE", max_size)
+    monkeypatch.setattr(momentum_trial, "MAX_TRIAL_SIZE", max_size)
     x = np.random.default_rng(0).standard_normal((n_rows, 4))
     np.savez(tmp_path / "rows.npz", features=x[:, :3], targets=1.0 * (x[:, 0] > noise * x[:, 3]))
     assert main(["init", str(tmp_path / "rows.npz"), "--method", "goco"]) == 0

@@ -2,9 +2,9 @@
 
 import numpy as np
 import pytest
+from experiment_tables import plain_config
 
 from goco_mpi.config.layout import lay_out
-from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import InputError
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
@@ -13,7 +13,7 @@ from goco_mpi.simulate.simulated_seconds import simulate_in_time
 def experiment(freezes, kind="goco", inject=(), rounds=40, **options):
     tables = {"rounds": rounds, "data": {"source": "diabetes"}, "model": {"kind": "least_squares"}}
     tables |= {"placement": {"kind": "cyclic"}} if kind == "gradient_coding" else {}
-    return parse_config({**tables, "method": {"kind": kind, **options}, "inject": {"freezes": freezes, **dict(inject)}})
+    return plain_config({**tables, "method": {"kind": kind, **options}, "inject": {"freezes": freezes, **dict(inject)}})
 
 
 @pytest.mark.parametrize(

@@ -2,8 +2,8 @@
 
 import numpy as np
 import pytest
+from experiment_tables import plain_config
 
-from goco_mpi.config.reading import parse_config
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
@@ -11,7 +11,7 @@ SOURCES = {"logistic": "breast_cancer", "softmax": "digits", "least_squares": "s
 
 
 def experiment(inject, model="logistic", rates="recent", **tables):
-    return parse_config(
+    return plain_config(
         {
             "rounds": 60,
             "data": {"source": SOURCES[model]},

@@ -302,7 +302,7 @@ def test_a_run_with_a_list_of_nodes_is_planned_for_other_ranks(tmp_path, capsys)
     file = recorded(tmp_path / "run", MIXED, 1e-3, 1e-4) / "run.json"
     run = json.loads(file.read_text())
     placement = {"nodes": [rank % 2 for rank in range(N)]}
-    run["config"] |= {"edition": 4, "rounds": 3, "method": {"kind": "goco"}, "placement": placement}
+    run["config"] |= {"rounds": 3, "method": {"kind": "goco"}, "placement": placement}
     file.write_text(json.dumps(run))
     assert main(["plan", str(file.parent), "--ranks", "2", "--gap", "0.9", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)
@@ -378,7 +378,7 @@ def test_slow_comparisons_are_stopped_on_many_ranks(monkeypatch):
     monkeypatch.setattr(candidates, "MAX_WORKERS_ALL_STEPS", N - 1)
     monkeypatch.setattr(candidates, "MAX_COMPARISON_RATIO", 5.0)
     data = {"source": "breast_cancer", "standardize": True}
-    config = parse_config({"rounds": 2000, "data": data, "model": {"kind": "logistic"}})
+    config = parse_config({"rounds": 2000, "data": data, "model": {"kind": "logistic", "search": False}})
     plan = Planner(config, N, gap=1e-4).plan()
     assert plan.verdict == "lbfgs"
     assert plan.uncoded.reason == "stopped after 5 times the best time"

@@ -3,10 +3,10 @@
 import numpy as np
 import pytest
 import scipy.sparse as sp
+from experiment_tables import plain_config
 from scipy.special import expit
 from sklearn import linear_model
 
-from goco_mpi.config.reading import parse_config
 from goco_mpi.core import placement
 from goco_mpi.core.methods import Gradient
 from goco_mpi.core.mixing import Received
@@ -29,7 +29,7 @@ def experiment(tmp_path):
             "model": {"kind": model, "l2": l2},
             "method": {"kind": "goco", "preconditioned": True, **method},
         }
-        return parse_config({"rounds": rounds, "inject": inject, "record": {"every": 1}, **tables})
+        return plain_config({"rounds": rounds, "inject": inject, "record": {"every": 1}, **tables})
 
     return make
 

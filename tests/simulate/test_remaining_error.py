@@ -73,7 +73,7 @@ def test_the_average_weighs_the_same_steps_by_their_round():
 def test_the_file_of_init_reports_its_error(method, ending, converged, tmp_path, capsys, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert main(["init", "breast_cancer", "--method", method]) == 0
-    text = capsys.readouterr().out.replace("\nmomentum", "\n# momentum").replace("\nsearched_l2", "\n# searched_l2")
+    text = capsys.readouterr().out.replace("\nmomentum", "\n# momentum").replace("\nl2 =", "\nsearch = false\n# l2 =")
     (tmp_path / "e.toml").write_text(text)
     assert main(["simulate", "e.toml", "--ranks", "4", "--out", "run"]) == 0
     printed, result = capsys.readouterr().out, json.loads((tmp_path / "run/run.json").read_text())["result"]

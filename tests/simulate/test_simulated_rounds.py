@@ -1,9 +1,9 @@
 import numpy as np
 import pytest
+from experiment_tables import plain_config
 from hessians import hessian
 
 from goco_mpi.config.layout import lay_out
-from goco_mpi.config.reading import parse_config
 from goco_mpi.core import metrics
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError
@@ -22,7 +22,7 @@ SMALL = {
 
 
 def run(n_workers=5, progress=None, **tables):
-    config = parse_config({**SMALL, **tables})
+    config = plain_config({**SMALL, **tables})
     return simulate_experiment(config, n_workers, progress or (lambda round_: None))
 
 
@@ -33,7 +33,7 @@ def final_suboptimality(outcome):
 @pytest.mark.medium
 def test_standardized_digits_are_learned():
     raw = {"rounds": 150, "data": {"standardize": True}, "record": {"every": 150, "optimum": True}}
-    outcome = simulate_experiment(parse_config(raw), 8)
+    outcome = simulate_experiment(plain_config(raw), 8)
     assert final_suboptimality(outcome) < 0.05
     # Softmax regression classifies about 97 % of these digits correctly.
     assert outcome.history[-1]["test_score"] > 0.93
@@ -102,7 +102,7 @@ def test_the_last_round_is_not_recorded_twice():
 
 def test_history_describes_the_mean_of_the_parameters():
     outcome = run()
-    problem = load_problem(parse_config(SMALL))
+    problem = load_problem(plain_config(SMALL))
     mean = outcome.stacked_params.mean(axis=0)
     assert outcome.history[-1]["loss"] == problem.objective.loss(mean, problem.pooled_rows())
     assert outcome.history[-1]["consensus_distance"] == metrics.consensus_distance(outcome.stacked_params)
@@ -154,7 +154,7 @@ def largest_curvature(problem, rows):
 def test_automatic_step_is_the_inverse_of_the_largest_curvature():
     # If every worker holds all shards, all local Hessians are that of F.
     outcome = run(placement={"replication": 5})
-    problem = load_problem(parse_config(SMALL))
+    problem = load_problem(plain_config(SMALL))
     # Power iteration gives a lower bound with two correct digits, and the step is rounded to six.
     largest = largest_curvature(problem, problem.pooled_rows())
     assert 1.0 / largest <= outcome.step_size * (1 + 1e-5)
@@ -165,7 +165,7 @@ def test_automatic_step_is_the_inverse_of_the_largest_curvature():
 
 
 def test_automatic_gossip_step_follows_the_largest_local_curvature():
-    config = parse_config({**SMALL, "placement": {"kind": "uncoded"}})
+    config = plain_config({**SMALL, "placement": {"kind": "uncoded"}})
     layout, problem = lay_out(config, 5), load_problem(config)
     largest = [largest_curvature(problem, problem.local_objective(layout, worker).coded) for worker in range(5)]
     assert max(largest) > 1.1 * min(largest)
@@ -186,7 +186,7 @@ def test_real_stragglers_are_simulated_by_logical_ones():
 def test_one_worker_is_plain_gradient_descent():
     size, l2 = 0.1, 0.1
     outcome = run(1, placement={"replication": 1}, method={"learning_rate": size})
-    train = load_problem(parse_config(SMALL)).train
+    train = load_problem(plain_config(SMALL)).train
     x = np.zeros(5)
     for _ in range(45):
         x -= size * (
@@ -207,7 +207,7 @@ def test_a_config_for_more_workers_is_rejected():
 
 def test_by_default_a_shard_has_two_holders():
     assert run(1).ranks == [{"rank": 0, "rounds": 45, "rows": 80}]
-    layouts = [lay_out(parse_config({}), n_workers) for n_workers in (1, 2, 6)]
+    layouts = [lay_out(plain_config({}), n_workers) for n_workers in (1, 2, 6)]
     assert [set(layout.placement.replication.tolist()) for layout in layouts] == [{1}, {2}, {2}]
 
 

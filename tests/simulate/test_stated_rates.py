@@ -4,9 +4,9 @@ import math
 
 import numpy as np
 import pytest
+from experiment_tables import plain_config
 
 from goco_mpi.config.layout import lay_out
-from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import InputError
 from goco_mpi.simulate.simulated_rounds import Simulation
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
@@ -19,7 +19,7 @@ def slow(*ranks):
 
 
 def experiment(inject, source="breast_cancer", model="logistic", copies=None, **method):
-    return parse_config(
+    return plain_config(
         {
             "rounds": ROUNDS,
             "data": {"source": source},
