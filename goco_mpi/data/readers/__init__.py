@@ -67,6 +67,11 @@ class Location(NamedTuple):
         """About the size of the files that all ranks read, without their compression."""
         return unpacked_bytes(self.files) if self.by_all else 0
 
+    def import_reader(self) -> None:
+        """Import the modules for a table that every rank will parse."""
+        if self.by_all and self.kind in TABLES:
+            _reader(FILE_OPENERS[self.kind])
+
     def is_visible(self) -> bool:
         """Return whether this node sees files of the same names and sizes."""
         return all(Path(file.path).is_file() and Path(file.path).stat().st_size == file.size for file in self.files)

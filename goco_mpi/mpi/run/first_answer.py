@@ -10,7 +10,13 @@ POLL_S, MAX_POLLS = 0.02, 3000
 """After so many polls the ranks wait for rank 0 alone, with the usual timeouts."""
 
 
-def first_answer[T](session: Session, compute: Callable[[], T], can_help: Callable[[], bool], delay_s: float) -> T:
+def first_answer[T](
+    session: Session,
+    compute: Callable[[], T],
+    can_help: Callable[[], bool],
+    delay_s: float,
+    meanwhile: Callable[[], None] = lambda: None,
+) -> T:
     """Return on all ranks the result of ``compute`` on rank 0 or on a helper, whichever is first. Collective.
 
     Both compute in a thread, so that the slower one can go on without its result. Only errors of rank 0 count.
@@ -24,6 +30,8 @@ def first_answer[T](session: Session, compute: Callable[[], T], can_help: Callab
         Whether the helper has the same inputs as rank 0.
     delay_s : float
         Time after which the helper begins.
+    meanwhile : callable () -> None
+        Work that the other ranks begin in a thread, and for which nobody waits.
     """
     if session.size == 1:
         return session.from_root(compute)
@@ -38,8 +46,8 @@ def first_answer[T](session: Session, compute: Callable[[], T], can_help: Callab
             if is_root:
                 own.set_exception(error)
 
-    if takes_part := session.rank in (0, helper):
-        threading.Thread(target=answer, name="goco-first-answer", daemon=True).start()
+    takes_part = session.rank in (0, helper)
+    threading.Thread(target=answer if takes_part else meanwhile, name="goco-first-answer", daemon=True).start()
     for _ in range(MAX_POLLS):
         if takes_part:
             wait([own], POLL_S)

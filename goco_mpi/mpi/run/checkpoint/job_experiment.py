@@ -38,7 +38,7 @@ def decisions_of_job(session: Session, read: Callable[[], RunConfig], resumed: P
 
     config, location = found
     delay_s = 0.0 if location.by_all else WAIT_FOR_ROOT_S
-    return first_answer(session, lambda: decide(config), location.is_visible, delay_s)
+    return first_answer(session, lambda: decide(config), location.is_visible, delay_s, location.import_reader)
 
 
 def experiment_of_job(
