@@ -10,7 +10,9 @@ from goco_mpi.errors import RunError, check_range, shell_word
 def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
     from goco_mpi.config.notices import graph_notices, simulation_notices
-    from goco_mpi.simulate.sweeps.sweep_directory import as_stored, default_directory, scaling_sizes
+    from goco_mpi.data.tasks import notify
+    from goco_mpi.simulate.sweeps.stored_members import as_stored
+    from goco_mpi.simulate.sweeps.sweep_directory import default_directory, scaling_sizes
     from goco_mpi.simulate.sweeps.sweep_file import RESULTS, read_sweep
     from goco_mpi.simulate.sweeps.sweep_member import write_member
     from goco_mpi.simulate.sweeps.sweep_runner import collect_sweep, run_sweep
@@ -22,18 +24,23 @@ def run(options: argparse.Namespace) -> int:
     sweep = read_sweep(options.sweep, options.member)
     out = options.out or default_directory(options.sweep, sweep if options.member is None else None)
     sweep = as_stored(sweep, out)
+    sweep.check_source()
     if options.member is not None:
-        print(write_member(sweep.members[0], out, options.member))
+        (member,) = sweep.members
+        decisions = write_member(member, sweep.mode, out, options.member)
+        for notice in () if options.quiet else (*member.notices, *decisions):
+            notify(notice)
+        print(member.identity)
         return 0
 
     def report(line: str) -> None:
         if not options.quiet:
             print(line, flush=True)
 
-    notices = []
+    notices: list[str] = []
     for member in sweep.members:
         if member.config is not None:
-            notices += graph_notices(member.config, member.workers)
+            notices += [*member.notices, *graph_notices(member.config, member.workers)]
             notices += [] if sweep.mode == "mpi" else simulation_notices(member.config, sweep.mode == "time")
     for notice in dict.fromkeys(notices):
         report(f"goco: {notice}")

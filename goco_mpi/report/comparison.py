@@ -15,7 +15,7 @@ from goco_mpi.config.readable_config import readable_config
 from goco_mpi.errors import InputError, shell_word
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run
 from goco_mpi.report.curves import History, cost_to, is_upper_bound, measure, progress_of, relative
-from goco_mpi.report.scaling import drop_derived_keys, slowness_of
+from goco_mpi.report.scaling import drop_derived_keys, keys_of_all_seeds, slowness_of
 from goco_mpi.report.scaling_notes import is_padded
 from goco_mpi.simulate.sweeps.sweep_directory import is_sweep
 from goco_mpi.simulate.sweeps.sweep_file import DONE, FAILED, OWN_COLUMNS, RESULTS
@@ -100,7 +100,7 @@ def history_of(run: RunRecord) -> History:
 
 def _identity(run: RunRecord) -> dict[str, Any]:
     """Return the keys of a run's experiment without the seed, its number of ranks, and whether it is simulated."""
-    keys = {key: value for key, value in run.experiment.items() if key != "seed"}
+    keys = {key: value for key, value in keys_of_all_seeds(run).items() if key != "seed"}
     return keys | {key: run.run["environment"].get(key) for key in ("n_ranks", "simulated")}
 
 

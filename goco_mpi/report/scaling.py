@@ -201,9 +201,15 @@ def _is_simulated(run: RunRecord) -> bool:
     return bool(run.run["environment"].get("simulated"))
 
 
+def keys_of_all_seeds(run: RunRecord) -> dict[str, Any]:
+    """Return the keys of a run's experiment, without the penalty that a trial has chosen for its seed."""
+    is_chosen = "model.l2" in run.run["config"].get("decided", ())
+    return run.experiment | {"model.l2": None, "model.search": True} if is_chosen else run.experiment
+
+
 def _is_weak(runs: Sequence[RunRecord]) -> bool:
     """Return whether the data grow with the number of ranks, after a check that the runs belong together."""
-    configs = [run.experiment for run in runs]
+    configs = [keys_of_all_seeds(run) for run in runs]
     for run, config in zip(runs, configs, strict=True):
         for key in config.keys() | configs[0].keys():
             if key.startswith(PROBLEM) and key not in BY_METHOD_OR_SIZE and config.get(key) != configs[0].get(key):

@@ -50,6 +50,17 @@ def given_experiment(tables: Mapping[str, Any], method: str) -> Tables:
     return found
 
 
+def without_search(tables: Mapping[str, Any]) -> Tables:
+    """Return the tables of a sweep's member, which have an edition, with its data. Earlier sweeps never searched."""
+    found = with_searched_l2(tables)
+    _fill_in(found, _default_source(found))
+    if _get(found, "model.search"):
+        found["model"]["search"] = False
+        if _has_blank_l2(found) and found["edition"] in (3, 4) and found["model"]["kind"] in _WITH_LOG_LINK:
+            del found["model"]["l2"]
+    return found
+
+
 def with_searched_l2(tables: Mapping[str, Any]) -> Tables:
     """Return the tables with the penalty that ``goco init`` has chosen as ``model.l2``, unless keys replace it."""
     found = _copied(tables)
@@ -85,7 +96,9 @@ def recorded_experiment(tables: Mapping[str, Any]) -> Tables:
     model["search"] = model.get("search") is True
     if model["search"]:
         model["l2"] = None
-    defaults = {"data.source": "digits", **_defaults(found, edition, _get(found, "method.kind"))}
+    if not _default_source(found):
+        _pop(found, "data.source")
+    defaults = _default_source(found) | _defaults(found, edition, _get(found, "method.kind"))
     _fill_in(found, defaults)
     decided = {key for key, value in defaults.items() if _get(found, key) == value}
     decided |= {"model.search", "model.l2"} if _has_blank_l2(found) else {"model.search"}
@@ -124,6 +137,11 @@ def _defaults(tables: Tables, edition: int, method: str) -> dict[str, Any]:
         if _get(tables, "model.kind") in _WITH_LOG_LINK and not _get(tables, "model.search"):
             found["model.l2"] = 0.0
     return found
+
+
+def _default_source(tables: Tables) -> dict[str, Any]:
+    """Return the default of all editions for the data. A model of the user has its own."""
+    return {} if ".py:" in str(_get(tables, "model.kind")) else {"data.source": "digits"}
 
 
 def _has_blank_l2(tables: Tables) -> bool:

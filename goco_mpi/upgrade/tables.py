@@ -106,17 +106,6 @@ def notice_of_rules(tables: Mapping[str, Any]) -> str | None:
     return f"data.{_KEY} is ignored. A resumed run or fit keeps its columns without this key. Leave it out."
 
 
-def sweep_member(tables: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the tables of a sweep's member. It keeps old rules, so that it can be compared with the stored members."""
-    if (rules := _given_rules(tables)) not in range(7):
-        return dict(tables)
-    return {**tables, "data": _without_key(tables["data"]) | {"reader_options": _options(rules)}}
-
-
-def in_checksum(tables: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any] | None:
-    """Return the tables of a sweep's member as 0.6.0 had them in its checksum, if the ``given`` ones mean old rules."""
-    keys = {key: value for key, value in tables["data"].items() if key != "reader_options"}
-    rules = _given_rules(given)
-    if keys["quotes"] == "unchecked":
-        keys["quotes"], rules = True, 6
-    return {**tables, "data": keys | {_KEY: rules}} if rules in range(7) else None
+def given_options(tables: Mapping[str, Any]) -> list[str] | None:
+    """Return the options for the rules that the tables of a user name; None if they name none."""
+    return _options(rules) if (rules := _given_rules(tables)) in range(8) else None

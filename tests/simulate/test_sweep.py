@@ -68,14 +68,13 @@ def members(out: Path, status: str) -> list[tuple[str, str]]:
 ALL = [("coded", "3"), ("coded", "4"), ("uncoded", "3"), ("uncoded", "4")]
 
 
-def test_keys_that_are_off_leave_the_checksums_of_stored_sweeps(tmp_path):
-    """The checksums are those of version 0.2.0."""
+def test_the_checksum_has_no_default_and_never_changes(tmp_path, monkeypatch):
     content = 'base = {data = {source = "diabetes"}, model = {kind = "least_squares"}}\n'
-    content += 'grid = {method.kind = ["goco", "qg_momentum"]}'
-    (tmp_path / "stored.toml").write_text(content)
-    assert [member.identity for member in read_sweep(tmp_path / "stored.toml").members] == [
-        "f37623318c627ee1",
-        "65d21dbb8ba2dcca",
+    content += 'grid = {method.kind = ["goco", "lbfgs"]}'
+    monkeypatch.setattr("goco_mpi.config.schema.ROUNDS_OF_FIT", 7)
+    assert [member.identity for member in sweep_of(tmp_path, content).members] == [
+        "4d8a82a5a63a954554af",
+        "bc308d0e6a6427b29d04",
     ]
 
 
@@ -119,8 +118,8 @@ def test_the_checksum_depends_only_on_the_experiment(tmp_path: Path) -> None:
     assert identities(SMALL.replace('"coded"', '"renamed"').replace("[3, 4]", "[4, 3]")) == [
         ours[i] for i in (1, 0, 3, 2)
     ]
-    # A key with its default value does not change the checksum; any other key does.
-    assert identities(SMALL.replace("rounds = 20", "rounds = 20\nmethod.learning_rate_scale = 1.0")) == ours
+    assert identities(f"[base]\n{BASE}") == identities(f"[base]\n{BASE}[grid]\nseed = [0, 1]")[:1]
+    assert identities(SMALL.replace("l2 = 0.1", "l2 = 1")) == identities(SMALL.replace("l2 = 0.1", "l2 = 1.0"))
     for old, new in (
         ("ranks = 4", "ranks = 5"),
         ("rounds = 20", "rounds = 21"),
@@ -434,7 +433,7 @@ def test_a_signal_to_a_member_ends_the_sweep(tmp_path: Path, monkeypatch: pytest
 
 
 def test_an_unknown_launcher_is_named(tmp_path: Path) -> None:
-    sweep = sweep_of(tmp_path, 'mode = "mpi"\n')
+    sweep = sweep_of(tmp_path, f'mode = "mpi"\n[base]\n{BASE}')
     with pytest.raises(InputError, match="--mpiexec 'no-such-launcher'"):
         run_sweep(sweep, tmp_path / "out", 1, ["no-such-launcher"])
 

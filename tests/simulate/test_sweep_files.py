@@ -13,6 +13,7 @@ import own_models
 import pytest
 
 from goco_mpi.cli.main import main
+from goco_mpi.data.decisions import decide
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.sweeps import sweep_file
 from goco_mpi.simulate.sweeps.sweep_file import read_sweep
@@ -61,10 +62,16 @@ def test_an_edited_experiment_of_a_member_is_kept(options, edit, capsys):
     assert contents() == before
 
 
-def test_an_experiment_with_fewer_keys_is_renewed():
-    text = (file := member_file(0)).read_text()
-    file.write_text(text.replace("standardize = false\n", ""))
-    assert file.read_text() != text == member_file(0).read_text()
+def test_an_experiment_with_other_defaults_is_renewed(monkeypatch):
+    text = member_file(0).read_text()
+    monkeypatch.setattr("goco_mpi.simulate.sweeps.member_decisions.decide", with_another_default)
+    assert member_file(0).read_text() != text
+    monkeypatch.setattr("goco_mpi.simulate.sweeps.member_decisions.decide", decide)
+    assert member_file(0).read_text() == text
+
+
+def with_another_default(config, is_study):
+    return decide(config.with_keys({"record.every": 7}), is_study)
 
 
 @pytest.mark.medium

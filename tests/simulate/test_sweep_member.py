@@ -7,6 +7,7 @@ import pytest
 
 from goco_mpi.cli.main import main
 from goco_mpi.config.reading import read_config
+from goco_mpi.data.decisions import decide
 from goco_mpi.simulate.sweeps.sweep_file import read_sweep
 
 SWEEP = """\
@@ -35,7 +36,7 @@ def test_collect_writes_a_table_of_separate_runs(sweep: Path, capsys: pytest.Cap
         name = capsys.readouterr().out.strip()
         assert name == read_sweep(sweep).members[place].identity
         experiment = out / "experiments" / f"{name}.toml"
-        assert read_config(experiment) == read_sweep(sweep).members[place].config
+        assert read_config(experiment) == decide(read_sweep(sweep).members[place].config, is_study=True).config
         assert [path.name for path in experiment.parent.iterdir() if path.name.startswith(".")] == []
         if place == 1:
             assert main(["simulate", str(experiment), "--ranks", "4", "--out", str(out / "runs" / name)]) == 0
@@ -61,6 +62,13 @@ def test_an_invalid_member_is_not_written(sweep: Path, capsys: pytest.CaptureFix
     assert main(["sweep", "small.toml", "--member", "2"]) == 2
     assert "method.learning_rate_scale" in capsys.readouterr().err
     assert not Path("runs").exists()
+
+
+@pytest.mark.medium
+def test_a_sweep_runs_after_one_member_was_written(sweep):
+    sweep.write_text(SWEEP.replace("[2, 9]", "[2]"))
+    assert main(["sweep", "small.toml", "--member", "0"]) == 0
+    assert main(["sweep", "small.toml", "--jobs", "1"]) == 0
 
 
 def test_an_unwritable_experiment_is_a_one_line_error(sweep: Path, capsys: pytest.CaptureFixture[str]) -> None:

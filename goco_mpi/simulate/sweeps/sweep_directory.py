@@ -9,41 +9,33 @@
 """
 
 import os
-from dataclasses import replace
+import re
 from pathlib import Path
 
+from goco_mpi.simulate.sweeps.stored_members import as_stored
 from goco_mpi.simulate.sweeps.sweep_file import RESULTS, Member, Sweep, read_sweep
+from goco_mpi.upgrade.sweeps import earlier_default_names
 
 
 def default_directory(file: str, sweep: Sweep | None = None) -> Path:
     """Return the directory for the results of a sweep file, for all commands.
 
-    It is named like the file; for ``DIR/sweep.toml`` like ``DIR``. Version 0.1.0 had other defaults for some files.
-    Such a directory is used if it has runs of this sweep, and the usual one does not exist. Only that check reads
-    the file, unless the whole ``sweep`` is given.
+    It is named like the file; for ``DIR/sweep.toml`` like ``DIR``. If it does not exist, an earlier default with runs
+    of this sweep is used. Only that check reads the file, unless the whole ``sweep`` is given.
     """
     given, resolved = Path(os.path.abspath(file)), Path(file).resolve()  # noqa: PTH100, keeps the name of a link
     is_here = given.parent.resolve() == Path.cwd()
     usual = Path("runs", given.stem if is_here else _name(given))
-    if not os.path.lexists(usual):
-        for earlier in (Path("runs", _name(resolved)), Path("runs", given.stem)):
-            members = (sweep or read_sweep(file)).members if os.path.lexists(earlier / "runs") else ()
-            if any(_stored_identity(earlier, member) for member in members):
-                return earlier
+    for name in () if os.path.lexists(usual) else earlier_default_names(given, resolved):
+        out = Path("runs", name)
+        if os.path.lexists(out / "runs") and _has_runs(out, as_stored(sweep or read_sweep(file), out)):
+            return out
     return usual
 
 
-def as_stored(sweep: Sweep, out: Path) -> Sweep:
-    """Return a sweep whose members keep the run directories that an earlier release has begun."""
-    members = [replace(one, identity=_stored_identity(out, one) or one.identity) for one in sweep.members]
-    return replace(sweep, members=tuple(members))
-
-
-def _stored_identity(out: Path, member: Member) -> str | None:
-    for name in filter(None, (member.identity, *member.earlier_identities)):
-        if os.path.lexists(out / "runs" / name) or os.path.lexists(out / "runs" / f"{name}.checkpoints"):
-            return name
-    return None
+def _has_runs(out: Path, sweep: Sweep) -> bool:
+    paths = (run_directory(out, member) for member in sweep.members if member.identity)
+    return any(os.path.lexists(path) or os.path.lexists(f"{path}.checkpoints") for path in paths)
 
 
 def _name(file: Path) -> str:
@@ -52,9 +44,14 @@ def _name(file: Path) -> str:
 
 def is_sweep(path: Path) -> bool:
     """Return whether a directory is that of a sweep, also before its first run has begun."""
-    has_members = any((path / "experiments").glob(f"{'[0-9a-f]' * 16}.toml"))
-    has_sweep_names = (path / RESULTS).exists() or (path / "runs").is_dir() or has_members
+    has_sweep_names = (path / RESULTS).exists() or has_members(path)
     return has_sweep_names and not (path / "run.json").exists()  # a user may add these names to a run directory
+
+
+def has_members(path: Path) -> bool:
+    """Return whether a directory has the folder for the runs of a sweep, or the experiment file of a member."""
+    files = (path / "experiments").glob("*.toml")
+    return (path / "runs").is_dir() or any(re.fullmatch("[0-9a-f]{16,}", file.stem) for file in files)
 
 
 def run_directory(out: Path, member: Member, n_ranks: int | None = None) -> Path:

@@ -23,20 +23,18 @@ import copy
 import json
 import math
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from goco_mpi.config.compatibility import with_rates
+from goco_mpi.config.data_source import check_source
 from goco_mpi.config.own_model_keys import with_checksum
-from goco_mpi.config.penalty_search import with_one_fit
 from goco_mpi.config.reading import (
     change_keys,
     flat,
     options_class,
     parse_config,
     put,
-    read_tables,
     read_toml,
     refuse_unknown_keys,
     resolve_paths,
@@ -46,8 +44,9 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.config.size_limits import MAX_MEMBERS, check_ranks, check_shard_limit
 from goco_mpi.core.methods import is_outside_method, method_class, method_kinds
 from goco_mpi.errors import InputError, check_one_of, check_range
-from goco_mpi.simulate.sweeps.sweep_identity import identities
-from goco_mpi.upgrade.tables import sweep_member
+from goco_mpi.simulate.sweeps.sweep_identity import identity_of
+from goco_mpi.upgrade.experiments import given_experiment, notices_of_given, with_searched_l2
+from goco_mpi.upgrade.sweeps import Rules, member_tables
 
 MODES = ("simulate", "mpi", "time")
 KEYS = ("base", "ranks", "mode", "scaling", "variant", "grid")
@@ -74,13 +73,15 @@ class Member:
         Values of the grid's keys.
     workers : int
     config : RunConfig or None
-        None if the experiment is invalid.
+        None if the experiment is invalid. It is decided when it runs; see `goco_mpi.simulate.sweeps.member_decisions`.
     config_error : str
         Why it is invalid, or empty.
     identity : str
-        Checksum of config, workers and mode, and name of the run directory. Empty if the experiment is invalid.
-    earlier_identities : tuple of str
-        Those of earlier releases.
+        Name of the run directory; see `goco_mpi.simulate.sweeps.sweep_identity`. Empty if the experiment is invalid.
+    lacks_source : bool
+        Whether it is invalid because it names no data.
+    notices : tuple of str
+        About its keys.
     """
 
     variant: str
@@ -89,7 +90,8 @@ class Member:
     config: RunConfig | None
     config_error: str
     identity: str
-    earlier_identities: tuple[str, ...] = ()
+    lacks_source: bool = False
+    notices: tuple[str, ...] = ()
 
     @property
     def label(self) -> str:
@@ -104,22 +106,32 @@ class Sweep:
 
     Attributes
     ----------
+    file : Path
     mode : {'simulate', 'mpi', 'time'}
     keys : tuple of str
         The grid's keys.
     members : tuple of Member
     scaling : {'strong', 'weak'}, optional
         How the experiment changes with the ranks; see `goco_mpi.config.scaling`.
+    only : int, optional
+        The number of the member, if just one was read.
     """
 
+    file: Path
     mode: str
     keys: tuple[str, ...]
     members: tuple[Member, ...]
     scaling: str | None = None
+    only: int | None = None
+
+    def check_source(self) -> None:
+        """Raise one `InputError` for all members, if none names its data."""
+        if all(member.lacks_source for member in self.members):
+            raise InputError(self.members[0].config_error)
 
 
-def read_sweep(path: str | Path, only: int | None = None) -> Sweep:
-    """Read a sweep file; with ``only`` just the member of that number.
+def read_sweep(path: str | Path, only: int | None = None, rules: Rules | None = None) -> Sweep:
+    """Read a sweep file; with ``only`` just the member of that number, and with ``rules`` as an earlier release did.
 
     A member with an invalid experiment is included, with the error.
 
@@ -141,6 +153,8 @@ def read_sweep(path: str | Path, only: int | None = None) -> Sweep:
         if mode == "simulate":
             raise InputError("scaling compares seconds, and needs mode = 'mpi' or 'time'. Set the mode.")
     base = _base(raw.get("base", {}), path.parent)
+    if rules is None:
+        base = with_searched_l2(base)
     if RANKS in raw:
         base[RANKS] = raw[RANKS]
     variants, grid = _variants(raw.get("variant", []), base), _grid(raw.get("grid", {}), base)
@@ -154,11 +168,12 @@ def read_sweep(path: str | Path, only: int | None = None) -> Sweep:
     if only is not None:
         check_range("--member", only, 0, n_members - 1, "Members count from 0, in the order of the table.")
     _check_sizes(flat(base), variants, grid)
+    sweep = Sweep(path, mode, tuple(grid), (), scaling, only)
     members = [
-        _member(base, *variants[number // n_points], _point(grid, number % n_points), mode, scaling, path.parent)
+        _member(sweep, base, *variants[number // n_points], _point(grid, number % n_points), rules)
         for number in (range(n_members) if only is None else [only])
     ]
-    return Sweep(mode, tuple(grid), tuple(members), scaling)
+    return replace(sweep, members=tuple(members))
 
 
 def _check_count(n_members: int) -> None:
@@ -204,7 +219,7 @@ def text(value: Any) -> str:
 def _base(base: Any, directory: Path) -> dict[str, Any]:
     if isinstance(base, str):
         file = directory / base
-        tables = read_tables(file, "base experiment")
+        tables = read_toml(file, "base experiment")
         resolve_paths(tables, file.parent)
     elif isinstance(base, dict):
         tables = base
@@ -256,25 +271,31 @@ def _check_known(settings: dict[str, Any], where: str, base: dict[str, Any]) -> 
 
 
 def _member(
+    sweep: Sweep,
     base: dict[str, Any],
     variant: str,
     changes: dict[str, Any],
     settings: dict[str, Any],
-    mode: str,
-    scaling: str | None,
-    directory: Path,
+    rules: Rules | None,
 ) -> Member:
     raw, changed = copy.deepcopy(base), {**changes, **settings}
     workers = changed.pop(RANKS, raw.pop(RANKS, DEFAULT_RANKS))
+    config = None
     try:
         change_keys(raw, changed)
-        resolve_paths(raw, directory)
-        if scaling:
-            change_keys(raw, scaled(parse_config(raw), scaling, workers, is_simulated=mode == "time"))
-        config = with_one_fit(with_checksum(parse_config(sweep_member(raw))))  # members are compared by their loss
+        resolve_paths(raw, sweep.file.parent)
+        if rules is not None:
+            raw = member_tables(raw, rules)
+        config = parse_config(raw)
+        if not config.model.is_own:
+            check_source(config.data.source)
+        named = flat(given_experiment(raw, config.method.kind)).keys()
+        if sweep.scaling:
+            change_keys(raw, scaled(config, sweep.scaling, workers, is_simulated=sweep.mode == "time"))
+            config = parse_config(raw)
+        config = with_checksum(config)
     except InputError as error:
-        return Member(variant, settings, workers, None, str(error), "")
-    identity, *earlier = identities(config, workers, mode, raw)
-    if mode != "mpi":  # a job may resume a run with other rates
-        config = with_rates(config, has_time=mode == "time")
-    return Member(variant, settings, workers, config, "", identity, tuple(earlier))
+        lacks_source = config is not None and not (config.model.is_own or config.data.source)
+        return Member(variant, settings, workers, None, str(error), "", lacks_source)
+    identity = identity_of(config, named, workers, sweep.mode, sweep.scaling)
+    return Member(variant, settings, workers, config, "", identity, notices=tuple(notices_of_given(raw)))

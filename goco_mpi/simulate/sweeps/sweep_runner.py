@@ -17,15 +17,16 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future, ProcessPoolExecutor, as_completed
+from concurrent.futures import ProcessPoolExecutor, as_completed
 from concurrent.futures.process import BrokenProcessPool
 from multiprocessing import connection
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
-from goco_mpi.config.compatibility import with_rates
+from goco_mpi.config.penalty_search import with_one_fit
+from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import GocoError, InputError, RunError, advice_for
 from goco_mpi.record import checkpoint_files, resumable
 from goco_mpi.record.endings import ASKED_TO_STOP
@@ -39,8 +40,9 @@ from goco_mpi.simulate.checkpoint.resume import SimulationJob, checkpoints_to_re
 from goco_mpi.simulate.checkpoint.simulation_checkpoints import DirectoryCheckpoints
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
+from goco_mpi.simulate.sweeps.member_decisions import MemberDecisions, for_all_members
 from goco_mpi.simulate.sweeps.same_models import check_same_models
-from goco_mpi.simulate.sweeps.sweep_directory import run_directory, scaling_sizes
+from goco_mpi.simulate.sweeps.sweep_directory import has_members, run_directory, scaling_sizes
 from goco_mpi.simulate.sweeps.sweep_file import DONE, FAILED, MISSING, OWN_COLUMNS, RESULTS, Member, Sweep, text
 from goco_mpi.simulate.sweeps.sweep_member import checked_experiment_path, write_experiment
 from goco_mpi.simulate.thread_limit import limited_threads
@@ -49,11 +51,22 @@ MPIEXEC_EXIT_S = 20.0
 """Time that an interrupted mpiexec has to end its ranks."""
 MIN_SAVED_WORK_S = 1.0
 """A simulated member with less work gets no checkpoint at its end or on a signal, which would slow down the sweep."""
+NO_MEMORY = "There is not enough memory."
 _HEADER = re.compile(f"member,variant,(.*,)?ranks,seed,run,status,reason,{','.join(HISTORY)}\r?\n".encode())
 _TABLE = FileKind("table of a sweep", "--out", lambda file: bool(_HEADER.fullmatch(file.readline(1 << 20))))
 
 Ended = Callable[[Member, str], None]
 """(member, error message or empty) -> None, called when a member has ended"""
+Noticed = Callable[[Sequence[str]], None]
+"""(notices) -> None, called with those about the decisions of a member"""
+_DECISIONS_OF_WORKER = MemberDecisions()
+
+
+class _Simulated(NamedTuple):
+    """What a worker returns for a member that has come to its end."""
+
+    config: RunConfig
+    outcome: Outcome
 
 
 def run_sweep(
@@ -75,7 +88,7 @@ def run_sweep(
     mpiexec : sequence of str
         Launcher for ``mode = "mpi"``, where members run one after the other.
     report : callable (line)
-        Called with a line of text for every member that has ended.
+        Called with a line of text for every member that has ended, and for each notable decision.
 
     Raises
     ------
@@ -85,7 +98,7 @@ def run_sweep(
     RunError
         If a process of the sweep was killed, a signal has stopped a member, or the table cannot be written.
     """
-    if out.exists() and not (out.is_dir() and ((out / "runs").is_dir() or not any(out.iterdir()))):
+    if out.exists() and not (out.is_dir() and (has_members(out) or not any(out.iterdir()))):
         raise InputError(f"--out {str(out)!r} is not the directory of a sweep: it has no runs/. Choose another --out.")
     if scaling_sizes(out, sweep):
         raise InputError(f"{str(out)!r} has the runs of a scaling study. Add --collect, or choose another --out.")
@@ -112,6 +125,7 @@ def run_sweep(
     if n_ended:
         report(f"{n_ended} of {n_members} members are finished or invalid, and will not be run")
     reasons: dict[str, str] = {}
+    topics: set[str] = set()
 
     def ended(member: Member, reason: str) -> None:
         nonlocal n_ended
@@ -120,11 +134,17 @@ def run_sweep(
             reasons[member.identity] = reason
         report(f"[{n_ended}/{n_members}] {member.label}: {reason or _summary(out, member)}")
 
+    def noticed(notices: Sequence[str]) -> None:
+        for topic, line in map(for_all_members, notices):
+            if topic not in topics:
+                topics.add(topic)
+                report(f"goco: {line}")
+
     try:
         if sweep.mode == "mpi":
-            _train_all(list(pending.values()), out, mpiexec, ended)
+            _train_all(list(pending.values()), out, mpiexec, ended, noticed)
         elif pending:
-            _simulate_all(list(pending.values()), out, jobs, ended, sweep.mode)
+            _simulate_all(list(pending.values()), out, jobs, ended, noticed, sweep.mode)
     finally:  # an interrupted sweep also writes a table
         rows = [row for number in range(n_members) for row in _rows(out, sweep, number, reasons)]
         keeps_table = all(row["round"] is None for row in rows) and _has_results(out / RESULTS)
@@ -201,7 +221,8 @@ def _failure(member: Member, record: RunRecord | None) -> str:
     """Return why a complete run counts as failed, or an empty text."""
     if record is None or member.config is None:
         return ""
-    return find_problem(member.config, record.run["result"], record.path) or ""
+    config = with_one_fit(member.config.with_keys({"model.search": False}))  # with the rounds that it has had
+    return find_problem(config, record.run["result"], record.path) or ""
 
 
 def _summary(out: Path, member: Member) -> str:
@@ -215,7 +236,7 @@ def _summary(out: Path, member: Member) -> str:
     return _failure(member, record) or ". ".join(filter(None, [facts, _warning(record)]))
 
 
-def _simulate_all(members: Sequence[Member], out: Path, jobs: int, ended: Ended, mode: str) -> None:
+def _simulate_all(members: Sequence[Member], out: Path, jobs: int, ended: Ended, noticed: Noticed, mode: str) -> None:
     """Simulate ``jobs`` members at a time in other processes, and write their records in this one."""
     others = set(multiprocessing.active_children())
     with limited_threads(1):  # so that results do not depend on the number of jobs
@@ -226,7 +247,9 @@ def _simulate_all(members: Sequence[Member], out: Path, jobs: int, ended: Ended,
             futures = {pool.submit(_simulate, member, mode, out): member for member in members}
             for future in as_completed(futures):
                 member = futures.pop(future)
-                ended(member, _write(future, member, out))
+                notices, result = future.result()
+                noticed(notices)
+                ended(member, result if isinstance(result, str) else _write(result, member, out))
         except BaseException as error:
             pool.shutdown(wait=False, cancel_futures=True)
             for process in set(multiprocessing.active_children()) - others:
@@ -257,55 +280,62 @@ def _start_worker() -> None:
     threading.Thread(target=watch, daemon=True).start()
 
 
-def _simulate(member: Member, mode: str, out: Path) -> Outcome | str:
-    """Return the outcome, or an error message. The member resumes if it has checkpoints."""
+def _simulate(member: Member, mode: str, out: Path) -> tuple[list[str], _Simulated | str]:
+    """Return the notices of a member, and its result or an error message. It resumes if it has checkpoints."""
     assert member.config is not None
-    has_time, directory = mode == "time", run_directory(out, member)
-    job = SimulationJob(with_rates(member.config, has_time), member.workers, has_time)
+    has_time, directory, notices = mode == "time", run_directory(out, member), list[str]()
+    is_stopped = checkpoint_files.has_files(saved := checkpoint_files.directory_of(directory))
     try:
+        config, notices = _DECISIONS_OF_WORKER.decide(member.config, mode, directory if is_stopped else None)
+        job = SimulationJob(config, member.workers, has_time)
         earlier = checkpoints_to_resume(directory, job)
         checkpoints = DirectoryCheckpoints(directory, job, earlier, min_work_s=MIN_SAVED_WORK_S)
-        with advice_for(member.config):
+        with advice_for(config):
             if has_time:
-                return simulate_in_time(member.config, member.workers, checkpoints=checkpoints).outcome
-            return simulate_experiment(member.config, member.workers, checkpoints=checkpoints)
+                outcome = simulate_in_time(config, member.workers, checkpoints=checkpoints).outcome
+            else:
+                outcome = simulate_experiment(config, member.workers, checkpoints=checkpoints)
     except InputError as error:
-        saved = checkpoint_files.directory_of(directory)
-        return f"{error} {_way_to_restart(saved)}" if checkpoint_files.has_files(saved) else str(error)
+        return notices, f"{error} {_way_to_restart(saved)}" if checkpoint_files.has_files(saved) else str(error)
     except GocoError as error:
-        return str(error)
+        return notices, str(error)
     except MemoryError:
-        return "There is not enough memory."
+        return notices, NO_MEMORY
+    return notices, _Simulated(config, outcome)
 
 
 def _way_to_restart(checkpoints: Path) -> str:
     return f"To start this member of the sweep from the beginning, delete {str(checkpoints)!r}."
 
 
-def _write(future: Future[Outcome | str], member: Member, out: Path) -> str:
+def _write(result: _Simulated, member: Member, out: Path) -> str:
     """Write the record of a simulation, and delete its checkpoints. Return its error message or an empty text."""
-    outcome = future.result()
-    if isinstance(outcome, str):
-        return outcome
-    assert member.config is not None
     environment = {"simulated": True, "n_ranks": member.workers}
     try:
-        write_run(run_directory(out, member), member.config, environment, outcome, force=True)
+        write_run(run_directory(out, member), result.config, environment, result.outcome, force=True)
     except GocoError as error:
         return str(error)
     checkpoint_files.remove_all(checkpoint_files.directory_of(run_directory(out, member)))
     return ""
 
 
-def _train_all(members: Sequence[Member], out: Path, mpiexec: Sequence[str], ended: Ended) -> None:
+def _train_all(members: Sequence[Member], out: Path, mpiexec: Sequence[str], ended: Ended, noticed: Noticed) -> None:
     """Run one member after the other under mpiexec, until a signal stops one."""
+    decisions = MemberDecisions()
     for member in members:
-        experiment = write_experiment(out, member)
-        command = [*mpiexec, "-n", str(member.workers), sys.executable, "-m", "goco_mpi", "run", str(experiment)]
+        assert member.config is not None
         directory = run_directory(out, member)
         checkpoints = checkpoint_files.directory_of(directory)
         is_deleted = not (directory / "run.json").exists() and resumable.is_recorded(checkpoints)
         resumes = checkpoint_files.has_files(checkpoints) and not is_deleted
+        try:
+            config, notices = decisions.decide(member.config, "mpi", directory if resumes else None)
+        except (GocoError, MemoryError) as refusal:
+            ended(member, str(refusal) if isinstance(refusal, GocoError) else NO_MEMORY)
+            continue
+        noticed(notices)
+        experiment = write_experiment(out, member, config)
+        command = [*mpiexec, "-n", str(member.workers), sys.executable, "-m", "goco_mpi", "run", str(experiment)]
         start = "--resume" if resumes else "--force"
         error = _launch([*command, "--ranks", str(member.workers), "--out", str(directory), start, "--quiet"])
         if error and resumes:

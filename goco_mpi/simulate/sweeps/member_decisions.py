@@ -1,0 +1,56 @@
+"""Decide the experiment of a member when it runs. Members with equal data, model and seed share their decisions."""
+
+from pathlib import Path
+from typing import Any
+
+from goco_mpi.config.compatibility import with_rates
+from goco_mpi.config.keys import value_of
+from goco_mpi.config.schema import RunConfig, replace
+from goco_mpi.data.decisions import Decisions, decide
+from goco_mpi.record.resumed_experiment import with_recorded_decisions
+
+_OF_PENALTY = "model.l2 = "
+
+
+class MemberDecisions:
+    """The decisions that one process has taken for the members of a sweep."""
+
+    def __init__(self) -> None:
+        self._known: dict[str, dict[str, Any]] = {}
+
+    def decide(self, config: RunConfig, mode: str, resumed: Path | None) -> Decisions:
+        """Return the experiment of a member as a study, with the decisions of the run in ``resumed`` if it has any.
+
+        Raises
+        ------
+        InputError
+            If the data cannot be read, or if keys do not go with a decision.
+        """
+        if resumed is not None:
+            config = with_recorded_decisions(config, resumed, is_study=True)
+        subject = _subject(config)
+        if (values := self._known.get(subject)) is not None:
+            config = config.with_keys({**values, "decided": tuple(sorted({*config.decided, *values}))})
+        found, notices = decide(config, is_study=True)
+        if values is None:
+            self._known[subject] = _taken(config, found)
+        if mode != "mpi":  # a job may resume a run with other rates
+            found = with_rates(found, has_time=mode == "time")
+        return Decisions(found, notices)
+
+
+def _subject(config: RunConfig) -> str:
+    """Return what the decisions depend on. The default partition differs by method, and does not matter."""
+    data = replace(config.data, partition="iid") if config.data.partition == "in_order" else config.data
+    return repr((config.seed, data, config.model, config.path, config.stop.target_loss is None))
+
+
+def _taken(given: RunConfig, found: RunConfig) -> dict[str, Any]:
+    return {key: value_of(found, key) for key in found.decided if key not in given.decided}
+
+
+def for_all_members(notice: str) -> tuple[str, str]:
+    """Return the topic of a member's notice, and its text for a sweep, which prints one notice on each topic."""
+    if notice.startswith(_OF_PENALTY):
+        return _OF_PENALTY, f"{notice} Members with another seed, model or data get their own."
+    return notice, notice
