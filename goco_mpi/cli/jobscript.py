@@ -29,6 +29,7 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.cluster.batch_script.render import SCHEDULERS, render
     from goco_mpi.config.data_source import check_source
     from goco_mpi.config.reading import read_config
+    from goco_mpi.simulate.sweeps.stored_members import as_stored
     from goco_mpi.simulate.sweeps.sweep_directory import default_directory
     from goco_mpi.simulate.sweeps.sweep_file import read_sweep
 
@@ -39,6 +40,7 @@ def run(options: argparse.Namespace) -> int:
     if options.array:
         sweep = read_sweep(options.experiment)
         out = options.out or default_directory(options.experiment, sweep)
+        sweep = as_stored(sweep, Path(out))
         (runs, notices), members = _member_runs(options, sweep, str(out)), len(sweep.members)
         configs = [member.config for member in sweep.members if member.config is not None]
     else:

@@ -319,7 +319,7 @@ def resolve_paths(raw: dict[str, Any], base: Path) -> None:
     for section, key in (("data", "source"), ("data", "target"), ("simulate", "trace"), ("topology", "matrix")):
         table = raw.get(section)
         value = table.get(key) if isinstance(table, dict) else None
-        if not isinstance(value, str) or value in NO_PATHS or (key == "target" and not value.endswith(".npy")):
+        if not isinstance(value, str) or value in ("", *NO_PATHS) or (key == "target" and not value.endswith(".npy")):
             continue
         path, name = split_source(value) if key == "source" else (value, None)
         # os.path: a name that is too long for a file is no error here.

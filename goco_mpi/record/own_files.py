@@ -23,7 +23,7 @@ _KINDS = {
     ("loop.json",): "a training loop",
     ("manifest.json", "chunks.npy"): "a shard store",
     (f"runs/{_CHECKSUM}*",): "a sweep",
-    (f"experiments/{_CHECKSUM}.toml",): "a sweep",
+    (f"experiments/{_CHECKSUM}*.toml",): "a sweep",
 }
 """The kinds of directories, by patterns that must all match."""
 
