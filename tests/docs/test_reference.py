@@ -68,7 +68,8 @@ def test_defaults_in_the_reference_are_those_of_the_config() -> None:
             if row.default and row.name not in ("method.kind", "placement.kind"):
                 raw = {**base, "placement": dict(base["placement"]), "method": dict(base["method"])}
                 put(raw, row.name, tomllib.loads(f"value = {row.default}")["value"], "")
-                assert parse_config(raw) == parse_config(base), row.name
+                given, default = (parse_config(tables).with_keys({"decided": ()}) for tables in (raw, base))
+                assert given == default, row.name
 
 
 @pytest.mark.variants(1)
