@@ -35,7 +35,7 @@ def experiment(n_workers: int, **tables: Any) -> dict:
         "seed": 3,
         "rounds": 25,
         "data": {"source": "breast_cancer", "partition": "by_label", "shards": 12, "standardize": True},
-        "model": {"kind": "logistic", "l2": 1e-2},
+        "model": {"kind": "logistic", "l2": 1e-2, "refit": False},
         "placement": {"replication": min(2, n_workers)},
         "inject": {"kind": "bernoulli", "probability": 0.3, "message_loss": 0.25},
         "record": {"every": 5},
@@ -55,13 +55,15 @@ def assert_equals_simulation(raw: dict) -> None:
             return
         expected = simulate_experiment(config, session.size)
     assert outcome is not None
-    np.testing.assert_allclose(outcome.stacked_params, expected.stacked_params, rtol=1e-12, atol=1e-14)
+    n_rows = 1 if config.method.kind in ("lbfgs", "goco_exact") else len(expected.stacked_params)
+    np.testing.assert_allclose(outcome.stacked_params, expected.stacked_params[:n_rows], rtol=1e-12, atol=1e-14)
     assert outcome.step_size == expected.step_size
     for mine, theirs in zip(outcome.history, expected.history, strict=True):
         assert mine["round"] == theirs["round"]
         assert mine["loss"] == pytest.approx(theirs["loss"], rel=1e-10)
         assert mine["consensus_distance"] == pytest.approx(theirs["consensus_distance"], rel=1e-8, abs=1e-12)
-        assert mine["test_score"] == pytest.approx(theirs["test_score"])
+        has_params = config.method.kind != "lbfgs" or mine is outcome.history[-1]
+        assert mine["test_score"] == (pytest.approx(theirs["test_score"]) if has_params else None)
         if config.method.kind != "lbfgs":  # in which ranks may compute shards for others that are late
             assert mine["shard_gradients"] == theirs["shard_gradients"]
     if config.method.kind == "lbfgs":

@@ -7,13 +7,12 @@ import pytest
 import scipy.sparse as sp
 import unequal_nodes
 from frozen_jobs import Job
-from test_late_loading import ENTRIES, stuck, table  # noqa: F401
+from test_late_loading import ENTRIES, noted_blocks, stuck, table  # noqa: F401
 
 import goco_mpi
 from goco_mpi import train
 from goco_mpi.cli.main import main
 from goco_mpi.data import node_speeds, parsed_source
-from goco_mpi.data.readers.tables import TableSource
 from goco_mpi.linear.solvers import hessian_plan
 from goco_mpi.mpi.standby.fit_ranks import job_ranks
 from goco_mpi.pieces import slices
@@ -47,12 +46,12 @@ def pieces_in(out):
 @pytest.mark.parametrize("rows_dominate", [True, False])
 @pytest.mark.parametrize("entry", ENTRIES)
 def test_slow_nodes_parse_less(session, table, tmp_path, monkeypatch, slow_half, entry, rows_dominate, task_bytes):  # noqa: F811
-    experiment, parsed, parse = table(), [], TableSource.parse
+    experiment = table()
     expected = ENTRIES[entry](experiment, None)
     slow_half(rows_dominate)
     monkeypatch.setattr(parsed_source, "TASK_BYTES", task_bytes)
     monkeypatch.setattr(parsed_source, "N_HOLDERS", 1)
-    monkeypatch.setattr(TableSource, "parse", lambda *given: parsed.append(given) or parse(*given))
+    parsed = noted_blocks(monkeypatch)
     np.testing.assert_array_equal(ENTRIES[entry](experiment, session.comm.bcast(tmp_path) / "out"), expected)
     slow, *_, fast = session.gather(len(parsed))
     assert 2 * slow <= fast
@@ -88,7 +87,7 @@ def test_a_run_resumes_on_nodes_of_other_speeds(session, table, tmp_path, slow_h
     experiment, out = table() | {"checkpoint": {"every": 1}}, session.comm.bcast(tmp_path) / "out"
     expected = train(table()).x
     slow_half(rows_dominate=False)
-    assert not train(experiment | {"rounds": 3}, out=out).success
+    assert not train(experiment | {"rounds": 6}, out=out).success
     before = session.from_root(lambda: pieces_in(out))
     assert session.from_root(lambda: np.isfinite(read_costs(read_run(out)).cost.traces[0]).all())  # for goco plan
     slow_half(rows_dominate=True, is_first=False)

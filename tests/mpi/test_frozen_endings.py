@@ -25,15 +25,21 @@ def end_file(job):
     return (job.directory / "out.ended").read_text().splitlines()
 
 
-def test_a_run_without_rank_0_has_the_bits_of_a_calm_one(start):
-    calm = start("lbfgs", "none", "never", name="calm", test_fraction=0.25)
-    job = start("lbfgs", 0, "early", test_fraction=0.25)
+@pytest.mark.parametrize("refit", [True, False])
+def test_a_run_without_rank_0_has_the_bits_of_a_calm_one(start, refit):
+    options = {"test_fraction": 0.25, "keys": "" if refit else "model.refit = false"}
+    calm = start("lbfgs", "none", "never", name="calm", **options)
+    job = start("lbfgs", 0, "early", **options)
     assert (calm.wait(), job.wait()) == (0, 0), job.log
     np.testing.assert_array_equal(job.model(), calm.model())
     assert job.result["loss"] == pytest.approx(calm.result["loss"], rel=1e-12)
     assert job.result["absent_ranks"] == [{"rank": 0, "host": HOST}]
-    assert job.result["unscored_test_rows"] == {"ranks": [0], "rows": 50, "of": 200}
-    assert "The test score lacks the 50 test rows of rank 0" in job.log
+    if refit:  # the test rows have copies, too
+        assert "unscored_test_rows" not in job.result
+        assert job.result["test_score"] == calm.result["test_score"]
+    else:
+        assert job.result["unscored_test_rows"] == {"ranks": [0], "rows": 50, "of": 200}
+        assert "The test score lacks the 50 test rows of rank 0" in job.log
     assert end_file(job) == ["0", f"0 {HOST}"]
     assert sorted(path.name for path in job.directory.glob("*out*")) == ["out", "out.ended"]
     assert not (calm.directory / "out.ended").exists()

@@ -65,6 +65,19 @@ def forbid_reader(monkeypatch):
     monkeypatch.setattr(readers, "_reader", of_first_look)
 
 
+def noted_blocks(monkeypatch):
+    """Return a list that gets the blocks which this rank parses in the loading."""
+    parsed, parse = [], TableSource.parse
+
+    def noted_parse(*given):
+        if not is_in_first_look():
+            parsed.append(given[1])
+        return parse(*given)
+
+    monkeypatch.setattr(TableSource, "parse", noted_parse)
+    return parsed
+
+
 @contextlib.contextmanager
 def stuck(session, folder, rank, owner, name):
     """Hold a rank in a function until the others have trained, also in the first look. They give up on it at once."""
@@ -233,15 +246,8 @@ def test_a_rank_that_joins_late_computes_the_same_pieces(session, table, monkeyp
 
 
 def test_the_others_parse_the_blocks_of_a_slow_reader_again(session, table, monkeypatch):
-    experiment, parse, receive = table(), TableSource.parse, parsed_source.ParsedSource.receive
-    parsed, groups = [], []
-
-    def noted_parse(*given):
-        if not is_in_first_look():
-            parsed.append(given[1])
-        return parse(*given)
-
-    monkeypatch.setattr(TableSource, "parse", noted_parse)
+    experiment, receive = table(), parsed_source.ParsedSource.receive
+    parsed, groups = noted_blocks(monkeypatch), []
     monkeypatch.setattr(TableSource, "receive", lambda *given: (groups.append(given[2].size), receive(*given))[1])
     unequal_nodes.pretend_slow_reader(monkeypatch, 1)
     assert train(experiment).success

@@ -57,7 +57,7 @@ def test_a_short_object_takes_one_call(session, calls):
 @pytest.mark.parametrize(("method", "limit"), [({}, 35), ({"kind": "goco", "preconditioned": True}, 50)])
 def test_a_run_has_few_collective_calls(session, calls, tmp_path, monkeypatch, method, limit):
     monkeypatch.setattr("goco_mpi.config.layout.MIN_ROWS_WITHOUT_PROOF", 0)
-    tables = {"rounds": 5, "data": {"source": "breast_cancer"}, "model": {"kind": "logistic"}}
+    tables = {"rounds": 5, "data": {"source": "breast_cancer"}, "model": {"kind": "logistic", "search": False}}
     train(tables | {"method": method}, out=session.broadcast(tmp_path) / "out")
     assert 5 < len(calls) <= limit
 

@@ -20,7 +20,7 @@ METHOD = {"kind": "goco", "preconditioned": True}
 SCRIPTED = {
     "rounds": 12,
     "data": {"source": "diabetes", "shards": 8},
-    "model": {"kind": "poisson"},
+    "model": {"kind": "poisson", "search": False},
     "method": {**METHOD, "gradient_deadline_s": INF, "message_deadline_s": INF},
     "inject": {"kind": "bernoulli", "probability": 0.3},
 }

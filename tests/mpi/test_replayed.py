@@ -240,7 +240,7 @@ def test_the_tolerance_of_a_replay_includes_grown_rounding_errors(session: Sessi
         session.size,
         rounds=100,
         data={"source": "digits", "standardize": False},
-        model={"kind": "softmax", "l2": 1e-3},
+        model={"kind": "softmax", "l2": 1e-3, "scaled_penalty": False},
         method={"kind": "allreduce", "solver": "lbfgs"},
     )
     outcome = train_experiment(session, config, Control())

@@ -55,7 +55,7 @@ def folder(session, tmp_path):
 def resume(folder, data, rounds):
     tables = {
         "data": {**data, "standardize": True},
-        "model": {"kind": "logistic", "search": False},
+        "model": {"kind": "logistic", "search": False, "refit": False},
         "checkpoint": {"every": 2},
     }
     return train({"rounds": rounds, **tables}, out=folder / "run", resume=True)

@@ -19,7 +19,9 @@ from goco_mpi.record import fit_directory
 HOST, LIMIT_S, HANG_S = socket.gethostname(), 3, 90
 EXPERIMENT = """
 data = {{source = "rows.csv", target = "y", test_fraction = {test_fraction}, intercept = false}}
-model = {{kind = "logistic", l2 = 0.00125, scaled_penalty = false}}
+model.kind = "logistic"
+model.l2 = 0.00125
+model.scaled_penalty = false
 """
 COMMANDS = {
     "lbfgs": "",
