@@ -8,8 +8,9 @@ from goco_mpi.errors import InputError
 BUNDLED = ("digits", "breast_cancer", "diabetes")
 GENERATED = ("synthetic_regression", "synthetic_classification", "synthetic_sparse")
 SYNTHETIC = ("synthetic", *GENERATED)
-NO_PATHS = (*BUNDLED, *SYNTHETIC)
-"""Names for ``data.source`` that are not paths."""
+BUILT_IN = (*BUNDLED, *SYNTHETIC)
+NO_PATHS = ("", *BUILT_IN)
+"""Values of ``data.source`` that are not paths. A model of the user has the empty one."""
 NO_TARGET = "\0"
 """Stands in ``data.target`` when an estimator reads only features."""
 

@@ -280,7 +280,7 @@ def _with_store(raw: dict[str, Any]) -> dict[str, Any]:
     """Fill in the keys of ``[data]`` that a shard store has fixed."""
     data = raw.get("data", {})
     source = data.get("source") if isinstance(data, dict) else None
-    if not isinstance(source, str) or source in ("", *NO_PATHS) or not is_store(source):
+    if not isinstance(source, str) or source in NO_PATHS or not is_store(source):
         return raw
     manifest = read_manifest(source)
     return {**raw, "data": {"dtype": manifest.dtype, **manifest.cut, **data}}
@@ -319,7 +319,7 @@ def resolve_paths(raw: dict[str, Any], base: Path) -> None:
     for section, key in (("data", "source"), ("data", "target"), ("simulate", "trace"), ("topology", "matrix")):
         table = raw.get(section)
         value = table.get(key) if isinstance(table, dict) else None
-        if not isinstance(value, str) or value in ("", *NO_PATHS) or (key == "target" and not value.endswith(".npy")):
+        if not isinstance(value, str) or value in NO_PATHS or (key == "target" and not value.endswith(".npy")):
             continue
         path, name = split_source(value) if key == "source" else (value, None)
         # os.path: a name that is too long for a file is no error here.

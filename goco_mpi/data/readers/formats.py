@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from goco_mpi.config.data_keys import TABLE_KEYS, UNCHECKED, WITHOUT_LOOK, DataConfig
-from goco_mpi.config.data_source import NO_PATHS, NO_TARGET, check_source, split_source
+from goco_mpi.config.data_source import BUILT_IN, NO_PATHS, NO_TARGET, check_source, split_source
 from goco_mpi.config.store_manifest import MANIFEST, is_store
 from goco_mpi.data.files.listing import DataFile, list_files, suffix_of
 from goco_mpi.data.files.text_files import TextFiles
@@ -79,7 +79,7 @@ def _listed(source: str) -> tuple[str, list[DataFile]]:
         files = _data_files(source, files)
     if not files:
         raise InputError(
-            f"data.source must be one of {', '.join(NO_PATHS)}, or a file. "
+            f"data.source must be one of {', '.join(BUILT_IN)}, or a file. "
             f"There is no file {source!r} seen from {Path.cwd()}."
         )
     while len(files) > 1 and files[0].size <= BLANK_BYTES and TextFiles(files[:1]).is_blank(0):
