@@ -1,4 +1,4 @@
-"""``goco check`` sizes large files from a sample if the experiment says so."""
+"""``goco check`` sizes large files from a sample."""
 
 import re
 from pathlib import Path
@@ -63,12 +63,11 @@ def test_a_sample_gives_the_rows_of_plain_and_compressed_files(table, capsys):
     assert estimates(capsys, "--set=data.source=parts")[0] == pytest.approx(N_ROWS, rel=0.1)
 
 
-def test_only_the_key_leaves_rows_unchecked(table, capsys):
+def test_an_option_checks_the_rows_outside_the_sample(table, capsys):
     table.loc[3000, "x"] = np.inf
     table.to_csv("t.csv", index=False)
-    Path("earlier.toml").write_text(Path("e.toml").read_text().partition("[check]")[0])
-    assert [main(["check", *words.split()]) for words in ("e.toml", "e.toml --all-rows", "earlier.toml")] == [0, 2, 2]
-    assert capsys.readouterr().err.count("in row 3000 ") == 2
+    assert [main(["check", *words.split()]) for words in ("e.toml", "e.toml --all-rows")] == [0, 2]
+    assert capsys.readouterr().err.count("in row 3000 ") == 1
 
 
 def test_a_sample_without_a_rare_label_refuses_nothing(table, capsys):
@@ -82,3 +81,18 @@ def test_several_ranks_are_advised_if_the_rows_take_the_time(table, capsys, monk
         monkeypatch.setattr(useful_nodes, "ENTRIES_PER_JOB", n_entries)
         assert main(["check", "e.toml", "--ranks", "1", "--set", "data.max_categories=100"]) == 0
         assert ("--ranks-per-node" in capsys.readouterr().out) == is_advised
+
+
+def test_a_run_names_the_row_of_an_error_in_its_sample(table, capsys):
+    table.loc[N_ROWS - 1, "x"] = np.inf
+    table.to_csv("t.csv", index=False)
+    Path("e.toml").write_text('data = {source = "t.csv", target = "y"}')
+    assert main(["run", "e.toml"]) == 2
+    assert f"in row {N_ROWS - 1} " in capsys.readouterr().err
+
+
+def test_rows_outside_the_sample_settle_the_form_of_its_dates(table, capsys):
+    days = pd.Timestamp("2024-01-01") + pd.to_timedelta(table.index // 2000, "D")
+    table.assign(day=days.strftime("%d/%m/%Y")).to_csv("t.csv.gz", index=False)
+    assert main(["init", "t.csv.gz", "--target", "y"]) == 0
+    assert "Dates (%d/%m/%Y)" in capsys.readouterr().out
