@@ -48,8 +48,8 @@ def of_run(x: Any, y: Any, penalty: str) -> Any:
     """Return the model of a run on a file, with the default path."""
     with tempfile.TemporaryDirectory() as folder, contextlib.redirect_stderr(io.StringIO()):
         pd.DataFrame(x).add_prefix("x").assign(y=y).to_parquet(source := f"{folder}/rows.parquet")
-        data = {"source": source, "target": "y", "test_fraction": 0.0}
-        model = {"kind": "logistic" if y.dtype == bool else "least_squares"}
+        data = {"source": source, "target": "y", "test_fraction": 0.0, "ignore": []}
+        model = {"kind": "logistic" if y.dtype == bool else "least_squares", "scaled_penalty": False}
         goco_mpi.train({"data": data, "model": model, "path": {"penalty": penalty}}, out=Path(folder, "run"))
         return goco_mpi.load_model(Path(folder, "run"))
 

@@ -39,6 +39,7 @@ partition = "in_order"
 test_fraction = 0.0
 [model]
 kind = "least_squares"
+search = false
 [topology]
 kind = "exponential"
 [placement]

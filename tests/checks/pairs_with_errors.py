@@ -77,7 +77,7 @@ def of_run(case):
         folder = world.bcast(own)
         data = {"source": f"{folder}/rows.parquet", "target": "y", "pairs": [["a", "b"]]}
         model = {"kind": case.kind, "l2": 0, "standard_errors": "classical"}
-        result = goco_mpi.train({"edition": 3, "data": data, "model": model}, out=f"{folder}/run")
+        result = goco_mpi.train({"data": data, "model": model}, out=f"{folder}/run")
         found = of_model(case, goco_mpi.load_model(f"{folder}/run"), result.success, result.nit)
         world.barrier()
     return found

@@ -41,6 +41,7 @@ shards = 8
 standardize = true
 [model]
 kind = "logistic"
+search = false
 [inject]
 kind = "slow"
 ranks = [1]

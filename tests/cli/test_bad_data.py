@@ -28,12 +28,12 @@ def text(content: str, name: str = "data.csv", **data: Any) -> Callable[[Path], 
     return write
 
 
-def table(**columns: Any) -> Callable[[Path], dict[str, Any]]:
+def table(data: dict[str, Any] | None = None, **columns: Any) -> Callable[[Path], dict[str, Any]]:
     """Write a CSV file of two features and others."""
     columns = {"a": range(30), "b": range(30), "target": LABELS, **columns}
     names = [name.rstrip("_") for name in columns]
     lines = [names, *zip(*columns.values(), strict=True)]
-    return text("\n".join(",".join(map(str, line)) for line in lines) + "\n")
+    return text("\n".join(",".join(map(str, line)) for line in lines) + "\n", **(data or {}))
 
 
 def npy(features: Any = ROWS, targets: Any = LABELS, **data: Any) -> Callable[[Path], dict[str, Any]]:
@@ -83,6 +83,7 @@ def parquet(**tables: dict[str, Any]) -> Callable[[Path], dict[str, Any]]:
 
 
 SOFTMAX, LOGISTIC, REGRESSION = ({"kind": kind} for kind in ("softmax", "logistic", "least_squares"))
+ALL_ROWS = {"skip_unlabelled": False}
 GOOD = {"a": [1.0, 2.0], "target": [0, 1]}
 CASES: dict[str, tuple[Callable[[Path], dict[str, Any]], dict[str, Any], str]] = {
     "an empty file": (text(""), SOFTMAX, "is empty"),
@@ -94,8 +95,12 @@ CASES: dict[str, tuple[Callable[[Path], dict[str, Any]], dict[str, Any], str]] =
     "only a target": (text("target\n1\n0\n"), SOFTMAX, "no column of features"),
     "equal names": (table(a_=range(30)), SOFTMAX, "Several are called 'a'"),
     "a word among numbers": (table(c=[*range(29), "ca. 3"]), SOFTMAX, "'c' must hold real numbers. Got 'ca. 3'"),
-    "a missing label": (table(target=["", *LABELS[1:]]), SOFTMAX, "column 'target' has 1 missing value"),
-    "a missing word": (table(target=["", "no", "yes"] * 10), LOGISTIC, "column 'target' has 10 missing values"),
+    "a missing label": (table(ALL_ROWS, target=["", *LABELS[1:]]), SOFTMAX, "column 'target' has 1 missing value"),
+    "a missing word": (
+        table(ALL_ROWS, target=["", "no", "yes"] * 10),
+        LOGISTIC,
+        "column 'target' has 10 missing values",
+    ),
     "an infinite value": (table(c=["inf", *range(29)]), SOFTMAX, "must hold finite numbers"),
     "dates as targets": (table(target=["2024-01-01"] * 30), SOFTMAX, "must hold numbers or words"),
     "one class": (table(target=[1] * 30), LOGISTIC, "needs at least two classes. Got 1"),

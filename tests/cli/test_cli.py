@@ -690,7 +690,8 @@ def test_the_command_reads_its_options_before_numpy_loads():
 
 
 def test_a_run_of_the_default_method_imports_no_gossip():
-    code = "import sys, goco_mpi; goco_mpi.train({'rounds': 2, 'method': {'kind': 'lbfgs'}}); print(*sys.modules)"
+    experiment = {"rounds": 2, "data": {"source": "breast_cancer"}, "method": {"kind": "lbfgs"}}
+    code = f"import sys, goco_mpi; goco_mpi.train({experiment}); print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, env=environment())
     assert "goco_mpi.mpi.run.sums.sum_engine" in done.stdout.split()
     assert [name for name in done.stdout.split() if "gossip" in name] == []

@@ -18,7 +18,6 @@ from goco_mpi.record.run_directory import read_result_params, read_run
 pytestmark = [pytest.mark.medium, pytest.mark.variants("all")]
 
 EXPERIMENT = """
-edition = 4
 rounds = 4
 data = {source = "t.csv", target = "y", shards = 2}
 model = {kind = "least_squares", l2 = 0.1}

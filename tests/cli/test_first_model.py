@@ -1,4 +1,4 @@
-"""The experiment that ``goco init`` writes gives a right first model. Earlier editions name the keys for it."""
+"""The experiment that ``goco init`` writes gives a right first model."""
 
 import re
 import tomllib
@@ -70,7 +70,7 @@ def test_comments_of_init_hold_in_its_run(goco, kind, n_rows):
     result = read_run(Path("runs/e")).run["result"]
     assert ("no L2 penalty" in text) == (result["penalty"]["l2"] == 0.0)
     assert ("default: 1 / rows" in text) == (result["penalty"]["l2"] == 1 / n_rows)
-    assert ("choose the L2 penalty" in text) == ("path" in result)
+    assert ("search = true" in text) == ("path" in result)
     assert "learns from these rows too" in text and "The saved model went on from it to all rows" in said
 
 
@@ -120,7 +120,7 @@ def test_automatic_hashing_has_more_features_than_values(goco, monkeypatch):
 
 
 @pytest.mark.parametrize("is_sorted", [False, True])
-@pytest.mark.parametrize(("effect", "limit"), [(0.0, 1024), (0.4, None)])
+@pytest.mark.parametrize(("effect", "limit"), [(0.0, 1024), (0.4, "auto")])
 def test_init_hashes_early_only_if_the_values_explain_little(goco, monkeypatch, effect, limit, is_sorted):
     monkeypatch.setattr(first_look, "MANY_FEATURES", 1000)
     monkeypatch.setattr(first_look, "FEWEST_HASHES", 1024)
@@ -128,40 +128,15 @@ def test_init_hashes_early_only_if_the_values_explain_little(goco, monkeypatch, 
     if is_sorted:
         pd.read_csv("t.csv").sort_values("item").to_csv("t.csv", index=False)
     text = goco("init t.csv")
-    assert tomllib.loads(Path("e.toml").read_text())["data"].get("max_categories") == limit
-    assert ("one feature per value: item" in text) == (limit is None)
+    assert tomllib.loads(Path("e.toml").read_text())["data"]["max_categories"] == limit
+    assert ("one feature per value: item" in text) == (limit == "auto")
 
 
 @pytest.mark.medium
 def test_more_values_than_65536_keep_their_features(goco):
     n_values = write_items(200_000, 1.0, 100_000)
     assert f"{n_values} features" in goco("init t.csv") and f"{n_values} features" in goco("check e.toml")
-    assert "65536 features" in goco("check e.toml --set edition=2")
-
-
-def earlier(data="", model='kind = "logistic"'):
-    Path("e.toml").write_text(f'edition = 2\n[data]\nsource = "t.csv"\ntarget = "y"\n{data}\n[model]\n{model}\n')
-
-
-@pytest.mark.variants(3)
-@pytest.mark.parametrize(
-    ("data", "model", "options", "key"),
-    [
-        ('columns = ["rate"]', "", "", "model.scaled_penalty = true"),
-        ('columns = ["age"]\nweights = "n"', "", "", "model.refit = true"),
-        ('columns = ["age"]\ntime = "n"', "", "", "model.refit = true"),
-        ('columns = ["age"]', 'search = "auto"', "--set method.kind=lbfgs", "model.search = true"),
-    ],
-)
-def test_earlier_edition_names_the_key_that_mends_its_model(goco, data, model, options, key):
-    rng = np.random.default_rng(0)
-    rows = {"rate": 0.01 * rng.normal(size=500), "age": rng.normal(40, 9, 500), "n": rng.integers(1, 99, 500)}
-    pd.DataFrame(rows).assign(y=rng.integers(2, size=500)).to_csv("t.csv", index=False)
-    earlier('columns = ["age"]')
-    assert goco("run e.toml").count("goco: ") == 1
-    earlier(data, f'kind = "logistic"\n{model}')
-    assert key in goco(f"run e.toml --force {options}")
-    assert key not in goco(f"run e.toml --force {options} --set {key.replace(' ', '')}")
+    assert "65536 features" in goco("check e.toml --set data.max_categories=65536")
 
 
 def test_predict_names_the_categories_of_only_the_latest_rows(goco):
@@ -170,18 +145,11 @@ def test_predict_names_the_categories_of_only_the_latest_rows(goco):
     pd.DataFrame({"day": day, "product": words("p", product), "y": 10.0 * product + day % 3}).to_csv(
         "t.csv", index=False
     )
-    earlier('time = "day"', 'kind = "least_squares"')
-    goco("run e.toml")
+    Path("e.toml").write_text('data = {source = "t.csv", target = "y", time = "day"}\nmodel.kind = "least_squares"')
+    goco("run e.toml --set model.refit=false")
     assert "only the test rows had 'product=p2'," in goco("predict runs/e t.csv")
-    goco("run e.toml --force --set model.refit=true")
+    goco("run e.toml --force")
     assert "test rows" not in goco("predict runs/e t.csv")
-
-
-def test_earlier_edition_warns_of_rates_without_a_penalty(goco):
-    write_claims()
-    earlier(model='kind = "poisson"')
-    said = goco("run e.toml --set data.target=claims")
-    assert "Set model.search = true" in said and "New values get a usual rate." in said
 
 
 @pytest.mark.medium
@@ -196,8 +164,3 @@ def test_run_of_a_table_names_init(goco, name):
     write_claims()
     pd.read_csv("t.csv").to_parquet("t.parquet")
     assert f"goco init {name} > " in goco(f"run {name} --out run", code=2)
-
-
-def test_only_the_table_of_switches_compares_versions():
-    package, pattern = Path(goco_mpi.__file__).parent, re.compile(r"\bedition\s*(<|>|[<>!=]=)\s*[\dA-Z]")
-    assert [path.name for path in package.rglob("*.py") if pattern.search(path.read_text())] == []

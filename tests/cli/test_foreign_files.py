@@ -22,7 +22,6 @@ from goco_mpi.record.run_directory import read_run
 pytestmark = [pytest.mark.medium, pytest.mark.variants("all")]
 
 EXPERIMENT = """
-edition = 4
 rounds = 4
 data = {source = "t.csv", target = "y", shards = 2}
 model = {kind = "least_squares", l2 = 0.1}
@@ -286,7 +285,7 @@ def test_a_full_disk_is_found_before_the_work(entry, monkeypatch, capsys):
 
 
 def test_a_run_without_an_intact_solver_begins_at_its_result(capsys):
-    experiment = {"edition": 4, "data": {"source": "breast_cancer"}, "model": {"kind": "logistic", "l2": 1e-3}}
+    experiment = {"data": {"source": "breast_cancer"}, "model": {"kind": "logistic", "l2": 1e-3}}
     stopped = train(experiment | {"rounds": 8, "checkpoint": {"every": 100}}, out="out")
     for file in Path().glob("out.checkpoints/*/rank*.npz"):
         file.write_bytes(file.read_bytes()[:1000])

@@ -1,4 +1,4 @@
-"""The advice of ``goco check`` on nodes, and the tolerance that ``goco init`` writes for large data."""
+"""The advice of ``goco check`` on nodes, and the tolerance for large data."""
 
 import re
 import tomllib
@@ -34,14 +34,14 @@ def test_the_written_tolerance_is_far_below_the_standard_errors(n_rows, tmp_path
     x = rng.standard_normal((n_rows, 4)) + rng.standard_normal((n_rows, 1))
     y = x[:, 0] + rng.logistic(size=n_rows) > 0
     np.savez(tmp_path / "rows.npz", features=x, targets=1.0 * y)
-    assert main(["init", str(tmp_path / "rows.npz")]) == 0
+    assert main(["init", str(tmp_path / "rows.npz"), "--method", "goco_exact"]) == 0
     printed = capsys.readouterr().out
     tolerance = tomllib.loads(printed).get("method", {}).get("tolerance")
     assert (tolerance is not None) == ("statistical error" in printed) == (n_rows > 5000)
     if tolerance is not None:
         (tmp_path / "experiment.toml").write_text(printed)
         assert main(["check", str(tmp_path / "experiment.toml"), "--ranks", "8"]) == 0
-        assert "method  lbfgs" in capsys.readouterr().out
+        assert "method  goco_exact" in capsys.readouterr().out
         best = LogisticRegression(solver="newton-cholesky", tol=1e-12).fit(x, y)
         chances = expit(best.decision_function(x))
         errors = np.linalg.inv(x.T @ (x * (chances * (1.0 - chances))[:, None])).diagonal() ** 0.5

@@ -51,7 +51,7 @@ def table(n, seed, kind):
 def train(goco, kind, keys=""):
     table(400, 0, kind).to_csv("train.csv", index=False)
     data = f'source = "train.csv"\ntarget = "y"\ncolumns = ["x", "city"]\nweights = "w"\n{keys}'
-    Path("e.toml").write_text(f'[data]\n{data}\n[model]\nkind = "{kind}"\n')
+    Path("e.toml").write_text(f'[data]\n{data}\n[model]\nkind = "{kind}"\nsearch = false\nrefit = false\n')
     return goco("simulate e.toml --ranks 2")
 
 
@@ -208,7 +208,7 @@ def test_a_far_test_row_spoils_only_the_test_score(goco):
     frame = table(400, 0, "poisson").assign(x=lambda rows: rows.x + 1e-5 * rows.index)[["x", "y"]]
     frame.to_csv("train.csv", index=False)
     data = 'source = "train.csv"\ntarget = "y"\nstandardize = false'
-    Path("e.toml").write_text(f'[data]\n{data}\n[model]\nkind = "poisson"\n')
+    Path("e.toml").write_text(f'[data]\n{data}\n[model]\nkind = "poisson"\nsearch = false\nrefit = false\n')
     held_out = load_problem(read_config("e.toml", [], quiet=True)).test.features[:, 0]
     test_rows = [(frame.x - x).abs().idxmin() for x in held_out]
     frame.loc[test_rows[0], "x"] = 1000.0

@@ -8,10 +8,10 @@ import pandas as pd
 import pytest
 import scipy.sparse as sp
 import sklearn.linear_model
+from experiment_tables import plain_config
 from sklearn.preprocessing import OneHotEncoder
 
 from goco_mpi.compute import kernels
-from goco_mpi.config.reading import parse_config
 from goco_mpi.data.problem import load_problem
 from goco_mpi.data.tables import arrays
 from goco_mpi.linear import checksums
@@ -103,7 +103,7 @@ def test_compact_rows_give_the_model_of_scikit_learn(tmp_path, monkeypatch, name
     model, targets, changes = MODELS[name]
     TABLE.assign(target=targets, **changes).to_csv(path := tmp_path / "t.csv", index=False)
     data = {"source": str(path), "test_fraction": 0.0}
-    config = parse_config({"edition": 2, "data": data, "model": {"l2": 0.01, **model}})
+    config = plain_config({"data": data, "model": {"l2": 0.01, **model}})
     assert isinstance(load_problem(config).train.features, CategoricalRows)
     found = simulate_experiment(config, 2).params.reshape(FEATURES.shape[1] + 1, -1)[:-1].T
     np.testing.assert_allclose(found, np.atleast_2d(reference(name, N).fit(FEATURES, targets).coef_), atol=1e-4)
@@ -114,7 +114,7 @@ def test_equal_columns_get_equal_sums_with_an_l1_penalty(tmp_path, monkeypatch):
     monkeypatch.setattr(matrix, "ALWAYS_TILED_COLUMNS", 1)
     TABLE.assign(b=1 * (TABLE.d == "w"), target=SCORE).to_csv(path := tmp_path / "t.csv", index=False)
     model = {"kind": "least_squares", "l1": 0.004}
-    rows = load_problem(parse_config({"edition": 2, "data": {"source": str(path)}, "model": model})).train
+    rows = load_problem(plain_config({"data": {"source": str(path)}, "model": model})).train
     (sums,) = rows.matrix.pull_back(np.random.default_rng(0).normal(size=(rows.n_rows, 5)))
     np.testing.assert_array_equal(sums[1], sums[-2])
 
@@ -123,18 +123,17 @@ def test_equal_columns_get_equal_sums_with_an_l1_penalty(tmp_path, monkeypatch):
 def test_a_run_on_a_wide_table_imports_no_scipy(tmp_path):
     table = pd.concat([TABLE.assign(target=SCORE > 0)] * 10)
     table.assign(e=[f"e{k % 3001}" for k in range(10 * N)]).to_csv(tmp_path / "t.csv", index=False)
-    keys = {"edition": 2, "data": {"source": "t.csv"}, "model": {"kind": "logistic", "search": "auto"}}
+    keys = {"data": {"source": "t.csv"}}
     program = f"import sys, goco_mpi; goco_mpi.train({keys}, out='run'); assert 'scipy' not in sys.modules"
     subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True, timeout=100)
 
 
-@pytest.mark.parametrize("keys", [{"edition": 1}, {"method": {"kind": "goco"}}])
-def test_other_experiments_keep_csr_rows(tmp_path, monkeypatch, keys):
+@pytest.mark.parametrize(("method", "options"), [("lbfgs", ["csr_rows"]), ("goco", [])])
+def test_other_experiments_keep_csr_rows(tmp_path, monkeypatch, method, options):
     monkeypatch.setattr("goco_mpi.data.row_size.ALWAYS_TILED_COLUMNS", 1)
     TABLE.assign(target=SCORE > 0).to_csv(path := tmp_path / "t.csv", index=False)
-    assert (
-        load_problem(parse_config({"edition": 2, "data": {"source": str(path)}, **keys})).train.features.format == "csr"
-    )
+    config = plain_config({"data": {"source": str(path), "reader_options": options}, "method": {"kind": method}})
+    assert load_problem(config).train.features.format == "csr"
 
 
 @pytest.mark.variants("all")

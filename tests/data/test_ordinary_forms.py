@@ -14,6 +14,7 @@ import pytest
 
 from goco_mpi import InputError, LinearRegression, load_model
 from goco_mpi.cli.main import main
+from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data import tasks
 from goco_mpi.data.files import text_files
@@ -180,6 +181,7 @@ def by_name(time):
     return f"{time.astimezone(BERLIN):%Y-%m-%d %H:%M:%S %Z}"
 
 
+STRICT = {"reader_options": (ReaderOption.STRICT_FORMS,)}
 MIXED_TIMES = {
     "late rows lack seconds": lambda k, time: f"{time:%m/%d/%Y %H:%M}" + ":00" * (k < 2700),
     "one late row has seconds": lambda k, time: f"{time:%d.%m.%Y %H:%M}" + ":00.000" * (k == 2990),
@@ -194,7 +196,7 @@ MIXED_TIMES = {
 
 
 @pytest.mark.variants("all")
-@pytest.mark.parametrize("keys", [{"loose_forms": True}, {"dates": ("x",)}], ids=["found", "named"])
+@pytest.mark.parametrize("keys", [{}, {"dates": ("x",)}], ids=["found", "named"])
 @pytest.mark.parametrize("form", MIXED_TIMES)
 def test_times_of_several_forms_are_read(form, keys):
     found, _ = features([MIXED_TIMES[form](*one) for one in enumerate(times())], **keys)
@@ -203,8 +205,8 @@ def test_times_of_several_forms_are_read(form, keys):
 
 @pytest.mark.variants("all")
 @pytest.mark.parametrize("form", ["late rows lack seconds", "both clocks", "summer and winter time"])
-def test_an_earlier_experiment_keeps_its_categories_and_learns_the_key(form, capsys):
-    _, column = features([MIXED_TIMES[form](*one) for one in enumerate(times())])
+def test_an_unfinished_run_keeps_its_categories_and_learns_the_key(form, capsys):
+    _, column = features([MIXED_TIMES[form](*one) for one in enumerate(times())], **STRICT)
     assert column.kind == "category"
     assert "To read its dates, name it in data.dates." in capsys.readouterr().err
 
@@ -212,8 +214,8 @@ def test_an_earlier_experiment_keeps_its_categories_and_learns_the_key(form, cap
 def test_the_form_of_the_day_settles_times_with_a_zone():
     cells = [f"0{1 + k % 9}/01/2023 10:{k:02} CET" for k in range(60)]
     with pytest.raises(InputError, match=r"Set data\.date_format = '%d/%m/%Y'"):
-        features(cells, loose_forms=True)
-    found, _ = features(cells, loose_forms=True, date_format="%d/%m/%Y")
+        features(cells)
+    found, _ = features(cells, date_format="%d/%m/%Y")
     assert found[1] == pytest.approx(in_days([datetime.datetime(2023, 1, 2, 10, 1, tzinfo=BERLIN)])[0], abs=1e-9)
 
 
@@ -258,7 +260,7 @@ SIGNED = {
 
 
 @pytest.mark.variants("all")
-@pytest.mark.parametrize("keys", [{"loose_forms": True}, {"numbers": ("x",)}], ids=["found", "named"])
+@pytest.mark.parametrize("keys", [{}, {"numbers": ("x",)}], ids=["found", "named"])
 @pytest.mark.parametrize("form", SIGNED)
 def test_amounts_lose_their_sign(form, keys):
     found, _ = features([SIGNED[form](one) for one in amounts().tolist()], ";" if form == "euros" else ",", **keys)
@@ -269,8 +271,8 @@ def test_amounts_lose_their_sign(form, keys):
 @pytest.mark.parametrize(
     ("form", "last", "keys", "message"),
     [
-        ("percent", "5%", {}, "To drop a '%' that all its cells have, name the column in data.numbers"),
-        ("percent", "0.13", {"loose_forms": True}, f"with '%'. Got '0.13' in row {N_ROWS}"),
+        ("percent", "5%", STRICT, "To drop a '%' that all its cells have, name the column in data.numbers"),
+        ("percent", "0.13", {}, f"with '%'. Got '0.13' in row {N_ROWS}"),
         ("dollars", "€5.00", {"numbers": ("x",)}, f"Got '€5.00' in row {N_ROWS}"),
     ],
 )
@@ -280,14 +282,20 @@ def test_amounts_without_one_sign_or_without_a_key_are_refused(form, last, keys,
 
 
 def test_a_few_amounts_stay_categories_unless_they_are_named(capsys):
-    assert features(["5%", "10%", "0"] * 50, loose_forms=True)[1].words == ("0", "10%", "5%")
+    assert features(["5%", "10%", "0"] * 50)[1].words == ("0", "10%", "5%")
     assert "name it in data.numbers" in capsys.readouterr().err
     assert features(["5%", "10%", "0"] * 50, numbers=("x",))[0][:3].tolist() == [5.0, 10.0, 0.0]
 
 
+def test_a_frame_may_have_only_amounts_and_numbers():
+    frame = pd.DataFrame({"price": list(map(SIGNED["dollars"], amounts().tolist())), "size": np.arange(N_ROWS) % 7})
+    model = LinearRegression().fit(frame, 2 * amounts())
+    np.testing.assert_allclose(model.predict(frame), 2 * amounts(), atol=1e-4)
+
+
 def test_money_with_three_decimals_gets_a_notice(capsys):
     pd.DataFrame({"x": [f"${k},484" for k in range(1, 40)], "y": "0,51"}).to_csv("t.csv", sep=";", index=False)
-    with open_source(DataConfig(source="t.csv", target="y", loose_forms=True), 0):
+    with open_source(DataConfig(source="t.csv", target="y"), 0):
         assert "is read as 1.484. Set data.decimal" in capsys.readouterr().err
 
 

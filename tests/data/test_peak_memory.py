@@ -3,10 +3,10 @@
 import sys
 
 import pytest
+from experiment_tables import plain_config
 from measured_memory import compare, is_close
 
 from benchmarks.peer_programs.job_tables import write_clicks
-from goco_mpi.config.reading import parse_config
 from goco_mpi.data import readers
 from goco_mpi.data.problem import load_problem
 from goco_mpi.linear.objectives.features import nbytes
@@ -15,13 +15,14 @@ from goco_mpi.linear.objectives.matrix import Matrix, with_csr_sums
 
 @pytest.mark.medium
 @pytest.mark.variants(3)
-@pytest.mark.parametrize(("edition", "keys"), [(1, {}), (2, {}), (2, {"max_categories": 256})])
-def test_the_choice_of_copies_knows_the_size_of_rows(tmp_path, monkeypatch, edition, keys):
+@pytest.mark.parametrize("keys", [{"reader_options": ["csr_rows"]}, {}, {"max_categories": 256}])
+def test_the_choice_of_copies_knows_the_size_of_rows(tmp_path, monkeypatch, keys):
     monkeypatch.setattr(readers, "SMALL_BYTES", 0)
     write_clicks(path := tmp_path / "t.csv", 10_000, 0, "target")
-    config = parse_config({"edition": edition, "data": {"source": str(path), "test_fraction": 0.0, **keys}})
+    config = plain_config({"data": {"source": str(path), "test_fraction": 0.0, **keys}})
     rows = load_problem(config).train
-    stored = nbytes(rows.features) if edition == 1 else rows.features.numbers.nbytes + rows.features.positions.nbytes
+    is_csr = "reader_options" in keys
+    stored = nbytes(rows.features) if is_csr else rows.features.numbers.nbytes + rows.features.positions.nbytes
     expected = stored + Matrix(with_csr_sums(rows.features)).tiles.n_bytes  # as with an L1 penalty
     assert readers.shared_bytes(config.data, 0, config) == pytest.approx(expected, rel=0.15)
 

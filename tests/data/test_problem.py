@@ -5,10 +5,10 @@ from functools import partial
 import numpy as np
 import pytest
 import scipy.sparse as sp
+from experiment_tables import plain_config
 from reader_groups import run_on_ranks
 
 from goco_mpi.config.layout import lay_out
-from goco_mpi.config.reading import parse_config
 from goco_mpi.data import read_rows
 from goco_mpi.data.load import load_rows
 from goco_mpi.data.problem import PooledProblem, local_objective
@@ -55,7 +55,7 @@ def source(kind="softmax", sparse=False, dtype=np.float64):
 
 
 def configure(kind="softmax", **data):
-    return parse_config({"data": {"shards": N_SHARDS, "standardize": True, **data}, "model": {"kind": kind}})
+    return plain_config({"data": {"shards": N_SHARDS, "standardize": True, **data}, "model": {"kind": kind}})
 
 
 def arrays(local):

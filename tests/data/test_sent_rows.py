@@ -6,13 +6,13 @@ from functools import partial
 import numpy as np
 import pandas as pd
 import pytest
+from experiment_tables import plain_config
 from reader_groups import run_on_ranks
 from sample_files import dense
 from sklearn.datasets import dump_svmlight_file
 
 from goco_mpi.compute import threads
 from goco_mpi.config.layout import lay_out
-from goco_mpi.config.reading import parse_config
 from goco_mpi.data import parsed_source, readers, run_samples, split
 from goco_mpi.data.files import block_files, text_files
 from goco_mpi.data.load import load_rows
@@ -69,11 +69,11 @@ def parsed(monkeypatch):
     return counts
 
 
-def load(path, edition=2, n_ranks=N_RANKS, **keys):
+def load(path, n_ranks=N_RANKS, **keys):
     WRITERS[path.name](path)
     if path.suffix != ".svm":
         keys = {"target": "y", "weights": "weight", "offset": "offset", "columns": ["row", "x", "word"], **keys}
-    config = parse_config({"edition": edition, "data": {"source": str(path), **keys}, "model": {"kind": "logistic"}})
+    config = plain_config({"data": {"source": str(path), **keys}, "model": {"kind": "logistic"}})
     layout = lay_out(config, n_ranks)
 
     def on_rank(group):
@@ -102,11 +102,11 @@ def check_rows(held, has_weights=True):
 
 
 @pytest.mark.variants(8)
-@pytest.mark.parametrize("edition", [1, 2])
+@pytest.mark.parametrize("options", [[], ["one_span", "csr_rows"]], ids=["new", "unfinished"])
 @pytest.mark.parametrize("partition", ["in_order", "iid", "by_label"])
 @pytest.mark.parametrize("name", WRITERS)
-def test_all_ranks_together_parse_a_block_once(tmp_path, parsed, name, partition, edition):
-    held = load(tmp_path / name, edition, partition=partition)
+def test_all_ranks_together_parse_a_block_once(tmp_path, parsed, name, partition, options):
+    held = load(tmp_path / name, partition=partition, reader_options=options)
     check_rows(held, has_weights=name != "t.svm")
     assert sum(own.train.n_rows for own in held) == 2 * 0.8 * N
     assert len(parsed) > 2 * N_RANKS

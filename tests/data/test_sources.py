@@ -123,11 +123,15 @@ def test_the_same_seed_gives_the_same_synthetic_data():
     assert not np.array_equal(first, other)
 
 
-@pytest.mark.parametrize("source", ["no_such_set", "gone/data.npz", "", "nul\0byte", "x" * 300])
+@pytest.mark.parametrize("source", ["no_such_set", "gone/data.npz", "nul\0byte", "x" * 300])
 def test_unknown_sources_are_refused_with_the_known_ones(source):
     message = refusal(source)
     assert repr(source) in message
     assert "digits, breast_cancer, diabetes, synthetic" in message
+
+
+def test_a_missing_source_is_refused():
+    assert "data.source is missing" in refusal("")
 
 
 def test_a_directory_of_parquet_files_is_one_table(tmp_path):

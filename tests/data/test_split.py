@@ -6,6 +6,7 @@ import scipy.stats
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.row_numbers import count, listed
 from goco_mpi.data.split import SPAN_ROWS, split, train_test
@@ -64,9 +65,9 @@ def test_consecutive_rows_are_slices():
 
 @pytest.mark.variants("all")
 @pytest.mark.parametrize("partition", ["in_order", "iid", "by_label"])
-def test_edition_2_uses_every_row_once(partition):
+def test_spans_use_every_row_once(partition):
     n, config = 3 * SPAN_ROWS + 17, DataConfig(partition=partition, shards=7, test_fraction=0.3)
-    found = split(config, n, 5, np.arange(n) % 3.0, edition=2)
+    found = split(config, n, 5, np.arange(n) % 3.0)
     shards, test = [found.shard_rows(k) for k in range(7)], found.test_rows(slice(0, found.n_test))
     assert np.array_equal(np.sort(np.concatenate([test, *shards])), np.arange(n))
     assert (len(test), list(map(len, shards))) == (round(0.3 * n), found.sizes)
@@ -79,21 +80,22 @@ def test_edition_2_uses_every_row_once(partition):
 
 
 def test_spans_and_seeds_have_different_test_rows():
-    first, other = (listed(train_test(2 * SPAN_ROWS, 0.2, seed, edition=2)[1]) for seed in (0, 1))
+    first, other = (listed(train_test(2 * SPAN_ROWS, 0.2, seed)[1]) for seed in (0, 1))
     for rows in other, first - SPAN_ROWS:
         assert len(np.intersect1d(first, rows)) < 0.25 * len(first)
 
 
 @pytest.mark.variants("all")
-@pytest.mark.parametrize(("n", "edition"), [(SPAN_ROWS, 2), (2 * SPAN_ROWS, 1)])
-def test_earlier_experiments_and_small_sources_keep_their_test_rows(n, edition):
+@pytest.mark.parametrize(("n", "options"), [(SPAN_ROWS, ()), (2 * SPAN_ROWS, (ReaderOption.ONE_SPAN,))])
+def test_unfinished_runs_and_small_sources_keep_their_test_rows(n, options):
     order = np.random.Generator(np.random.Philox(key=[3, 4])).permutation(n)
-    assert numbers(train_test(n, 0.2, 3, edition)[1]) == sorted(order[: round(0.2 * n)])
+    found = split(DataConfig(test_fraction=0.2, shards=1, reader_options=options), n, 3)
+    assert numbers(found.test_rows(slice(0, found.n_test))) == sorted(order[: round(0.2 * n)])
 
 
 def test_a_rank_lists_only_its_own_rows_of_4_billion():
     tracemalloc.start()
-    found = split(DataConfig(partition="in_order", shards=7 * 1024), 4 * 10**9, 0, edition=2)
+    found = split(DataConfig(partition="in_order", shards=7 * 1024), 4 * 10**9, 0)
     last, test = found.shard_rows(7 * 1024 - 1), found.test_rows(slice(found.n_test - 1000, found.n_test))
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()

@@ -10,6 +10,8 @@ import pytest
 
 from goco_mpi.cli.main import main
 from goco_mpi.compute import threads
+from goco_mpi.config.data_keys import WITHOUT_LOOK
+from goco_mpi.config.toml_text import inline
 from goco_mpi.data.files import text_files
 from goco_mpi.data.files.unpacking import text_chunks
 from goco_mpi.data.input_file import InputFile
@@ -17,6 +19,14 @@ from goco_mpi.data.tasks import in_lanes
 from goco_mpi.errors import InputError
 
 HANG_S = 30
+COLUMN_KEYS = [f"data.{key}={inline(value)}" for key, value in WITHOUT_LOOK.items()]
+"""They leave out the first look, which reads one file after the other."""
+EXPERIMENT = """
+data.source = "{}"
+data.target = "y"
+{}
+model = {{kind = "logistic", search = false}}
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -77,7 +87,7 @@ def logs(tmp_path, monkeypatch):
         Path(folder).mkdir()
         for number, text in enumerate(texts):
             Path(folder, f"{number}.{suffix}").write_bytes(pack(text.encode()))
-        Path(f"{folder}.toml").write_text(f'data = {{source = "{folder}", target = "y"}}\nmodel.kind = "logistic"')
+        Path(f"{folder}.toml").write_text(EXPERIMENT.format(folder, "\n".join(COLUMN_KEYS)))
     return texts
 
 
@@ -95,10 +105,10 @@ def test_every_command_unpacks_its_files_at_once(logs, monkeypatch, capsys):
     monkeypatch.setattr(text_files.TextFiles, "_blocks", blocks)
     for name in "plain", "packed":
         printed("run {0}.toml --out {0}.run", name)
-        printed("shard {0} {0}.store --target y --shards 2", name)
+        printed("shard {0} {0}.store --target y --shards 2 --set " + " --set ".join(COLUMN_KEYS), name)
     for path in "{}.run/params.npy", "{}.store/targets.npy":
         np.testing.assert_array_equal(np.load(path.format("packed")), np.load(path.format("plain")))
-    for command in "predict plain.run {} --key x --probabilities", "score plain.run {}", "check {}.toml":
+    for command in "predict plain.run {} --key x --probabilities", "score plain.run {}", "check {}.toml --all-rows":
         assert printed(command, "packed") == printed(command, "plain")
 
 
@@ -106,6 +116,6 @@ def test_the_first_wrong_row_of_all_files_is_named(logs, capsys):
     Path("packed/1.csv.gz").write_bytes(gzip.compress((logs[0] + "1,1,1\n").encode()))
     Path("packed/2.csv.gz").write_bytes(gzip.compress(logs[2].encode())[:-20])
     assert main(["run", "plain.toml", "--out", "run"]) == 0
-    for command in "check packed.toml", "predict run packed":
+    for command in "check packed.toml --all-rows", "predict run packed":
         assert main(command.split()) == 2
         assert "1.csv.gz' is not a CSV file: Expected 2 columns, got 3 in row 400 " in capsys.readouterr().err

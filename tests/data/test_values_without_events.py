@@ -18,6 +18,7 @@ USUAL = claims()
 TABLE = pd.concat([USUAL, USUAL[:7].assign(region="Small", y=0), USUAL[:3].assign(region="Tiny", y=0)])
 X, NAMES = TABLE.drop(columns="y"), {"exposure": "years", "offset": "bonus"}
 NEW = pd.DataFrame({"region": [*"ABCD", "New", None, "Small"], "x": 0.0, "years": 1.0, "bonus": 0.0})
+WITHOUT_PENALTY = {"kind": "poisson", "l2": 0.0}
 NAMED = r"'Small' in column 'region' \(7 rows.*'Tiny' in column 'region' \(3 rows"
 
 
@@ -64,7 +65,7 @@ def test_a_usual_penalty_keeps_the_optimum_without_a_warning():
 @pytest.mark.medium
 @pytest.mark.parametrize("data", [{}, {"standardize": True}], ids=str)
 def test_a_run_warns_and_gives_new_values_a_usual_rate(tmp_path, data):
-    run, outcome = simulated(tmp_path, TABLE, KEYS | data, {"kind": "poisson"})
+    run, outcome = simulated(tmp_path, TABLE, KEYS | data, WITHOUT_PENALTY)
     assert re.search(NAMED, outcome.warning)
     check(load_model(run).predict(NEW))
 
@@ -72,7 +73,7 @@ def test_a_run_warns_and_gives_new_values_a_usual_rate(tmp_path, data):
 @pytest.mark.medium
 def test_a_hash_without_events_keeps_its_rate_and_the_warning_says_so(tmp_path):
     rare = USUAL[:40].assign(region=[f"rare {row}" for row in range(40)], y=0)
-    run, outcome = simulated(tmp_path, pd.concat([USUAL, rare]), KEYS | {"max_categories": 32}, {"kind": "poisson"})
+    run, outcome = simulated(tmp_path, pd.concat([USUAL, rare]), KEYS | {"max_categories": 32}, WITHOUT_PENALTY)
     assert re.search(r"those of hash \d+ in column 'region'.* A new value with such a hash", outcome.warning)
     assert np.median(load_model(run).predict(rare)) < 1e-6
 
@@ -80,7 +81,7 @@ def test_a_hash_without_events_keeps_its_rate_and_the_warning_says_so(tmp_path):
 @pytest.mark.medium
 def test_the_test_rows_get_the_usual_rate_too(tmp_path):
     unique = USUAL[:60].assign(region=[f"only {row}" for row in range(60)])
-    _, outcome = simulated(tmp_path, pd.concat([TABLE, unique]), KEYS | {"test_fraction": 0.3}, {"kind": "poisson"})
+    _, outcome = simulated(tmp_path, pd.concat([TABLE, unique]), KEYS | {"test_fraction": 0.3}, WITHOUT_PENALTY)
     assert outcome.history[-1]["test_score"] > 0.1
 
 

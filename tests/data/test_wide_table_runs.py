@@ -3,6 +3,7 @@
 import numpy as np
 import pandas as pd
 import pytest
+from experiment_tables import plain
 
 from goco_mpi import train
 from goco_mpi.cli.main import main
@@ -18,7 +19,7 @@ def experiment(tmp_path, n_columns):
     rng, path = np.random.default_rng(0), tmp_path / "t.csv"
     table = "w" + pd.DataFrame(rng.integers(5000, size=(2000, n_columns))).astype(str).add_prefix("c")
     table.assign(x=rng.normal(size=2000), target=rng.integers(2, size=2000)).to_csv(path, index=False)
-    return {"edition": 2, "data": {"source": str(path)}, "model": {"kind": "logistic"}}
+    return plain({"data": {"source": str(path)}, "model": {"kind": "logistic"}})
 
 
 @pytest.mark.parametrize("n_columns", [2, 12])

@@ -96,7 +96,7 @@ def test_commands_predict_as_scikit_learn(goco, way):
 
 def test_the_file_of_coefficients_names_bins_and_combinations(goco):
     goco("run", "e.toml")
-    goco("report", "runs/e", "--coefficients=c.csv", "--raw", "--if-missing", "--base=age=(17, 64.5]")
+    goco("report", "runs/e", "--coefficients=c.csv", "--raw", "--base=age=(17, 64.5]")
     rows = pd.read_csv("c.csv").set_index("name")
     assert [name for name in rows.index if name.startswith("age")] == [
         *("age=(-inf, 17]", "age=(17, 64.5]", "age=(64.5, inf)", "age is missing")

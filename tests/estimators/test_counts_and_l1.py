@@ -4,11 +4,11 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from experiment_tables import plain_config
 from scipy.optimize import least_squares
 from sklearn import linear_model
 
 from goco_mpi import load_model
-from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import InputError
 from goco_mpi.linear import objectives
 from goco_mpi.record.run_directory import write_run
@@ -23,7 +23,7 @@ EXACT = {"alpha": 0.0, "solver": "newton-cholesky", "tol": 1e-10}
 def trained(directory, model, y=Y, **tables):
     np.savetxt(directory / "rows.csv", np.column_stack([X, y]), delimiter=",", header="a,b,c,d,y", comments="")
     data = {"source": str(directory / "rows.csv"), "target": "y", "test_fraction": 0.0, "standardize": False}
-    config = parse_config({"data": data, "model": model, **tables})
+    config = plain_config({"data": data, "model": model, **tables})
     write_run(directory / "run", config, {"n_ranks": 3}, simulate_experiment(config, 3), force=False)
     return load_model(directory / "run")
 

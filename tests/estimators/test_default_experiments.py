@@ -1,4 +1,4 @@
-"""Experiments at their defaults converge, and score as scikit-learn's models at theirs."""
+"""Experiments with the plain default penalty converge, and score as scikit-learn's models at their defaults."""
 
 import warnings
 from pathlib import Path
@@ -41,7 +41,7 @@ def test_defaults_converge_and_score_like_scikit_learn(tmp_path: Path, name: str
     if not is_regression and len(np.unique(targets)) == 2:
         model = {"kind": "logistic"}
     data = {**written(tmp_path, training, training_targets), "test_fraction": 0.0}
-    result = train({"data": data, "model": model}, out=tmp_path / "run")
+    result = train({"data": data, "model": {**model, "search": False, "scaled_penalty": False}}, out=tmp_path / "run")
     assert result.success, result.message
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # about names of columns

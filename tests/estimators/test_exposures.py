@@ -17,7 +17,7 @@ from goco_mpi.errors import InputError
 
 TABLE = claims()
 X, NAMES, COUNTS = TABLE.drop(columns="y"), {"exposure": "years", "offset": "bonus"}, expected_counts(TABLE)
-POISSON = {"kind": "poisson"}
+POISSON = {"kind": "poisson", "l2": 0.0}
 
 
 @pytest.mark.variants(2)
@@ -148,10 +148,11 @@ def test_l1_ratio_gives_the_optimum_of_the_elastic_net(kind):
         ("y", ["--set=data.exposure=years"], "poisson", ""),
     ],
 )
-def test_init_offers_poisson_and_writes_its_penalty(tmp_path, capsys, target, options, kind, said):
+def test_init_offers_poisson_and_searches_for_its_penalty(tmp_path, capsys, target, options, kind, said):
     X.assign(**{target: TABLE.y.clip(upper=4)}).to_csv(path := tmp_path / "t.csv", index=False)
     assert main(["init", str(path), f"--target={target}", *options]) == 0
     text, notices = capsys.readouterr()
     assert f'kind = "{kind}"' in text
     assert said in notices
-    assert ("\nl2 = 0.0 " in text, "exposure = " in text) == (kind == "poisson",) * 2
+    assert "\nsearch = true " in text and "\nl2 = " not in text
+    assert ("exposure = " in text) == (kind == "poisson")

@@ -193,7 +193,7 @@ def test_errors_can_be_added_to_the_directory_of_a_fit(goco):
     for file, read in (("c.csv", pd.read_csv), ("c.parquet", pd.read_parquet)):
         goco("report", "fit", "--coefficients", file, "--base", "car=y")
         pd.testing.assert_frame_equal(read(file).set_index("name")[right.columns], right, check_index_type=False)
-    assert [line[:6] for line in Path("c.csv").read_text().splitlines() if line.endswith(",,,")] == ["zone=e"]
+    assert [line[:6] for line in Path("c.csv").read_text().splitlines() if ",,,," in line] == ["zone=e"]
     printed, (_, error, *ends) = goco("report", "fit", "--base", "car=y", "--html", "page.html"), right.loc["zone=b"]
     cells = [f"{one:.4g}" for one in (error, *np.exp([right.coefficient["zone=b"], *ends]))]
     assert " ".join(cells) in printed and all(cell in Path("page.html").read_text() for cell in cells)
@@ -231,8 +231,8 @@ def test_a_simulation_says_that_it_has_no_errors(goco):
     ("tables", "said"),
     [
         ({"model": {"kind": "logistic"}}, "a penalty, which biases the coefficients: set model.l2 = 0. Or leave"),
-        ({"edition": 3, "model": {"kind": "poisson"}}, "set model.l2 = 0."),
-        ({"model": {"l2": 0.0, "search": "auto"}}, ": set model.search = false."),
+        ({"model": {"kind": "poisson"}}, "set model.l2 = 0."),
+        ({"model": {"search": True}}, ": set model.search = false."),
         ({"model": {"l1": 0.1, "positive": True}}, "set model.l1 = 0, and set model.positive = false"),
         ({"stop": {"target_loss": 1.0}}, "leave out stop.target_loss"),
         ({"path": {"penalty": "l2"}}, "leave out [path] penalty"),
