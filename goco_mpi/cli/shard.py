@@ -18,13 +18,16 @@ def run(options: argparse.Namespace) -> int:
 
     from goco_mpi.config.reading import data_keys, parse_config
     from goco_mpi.data.decisions import decided_for_store
+    from goco_mpi.data.store_listing import STORE
     from goco_mpi.data.store_writer import make_store
     from goco_mpi.record.software import software
 
     data = {key: getattr(options, key) for key in KEYS if getattr(options, key) is not None}
     data |= data_keys(options.set, "shard")
+    config = parse_config({"seed": options.seed, "data": {"source": options.source, **data}})
+    STORE.check_before_work(options.out, options.force)
     start = last = time.monotonic()
-    config = decided_for_store(parse_config({"seed": options.seed, "data": {"source": options.source, **data}}))
+    config = decided_for_store(config)
 
     def progress(what: str, row: int, n_rows: int) -> None:
         nonlocal last

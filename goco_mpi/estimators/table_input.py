@@ -172,7 +172,9 @@ def learn_encoding(model: Any, ranks: Ranks, features: Any, options: tuple[Reade
         encoding = encoding_of(features, group, options, keys)
     except InputError as error:
         raise ArgumentError(str(error).removeprefix("data.")) from None
-    are_numbers = keys is None and all(column.kind == "number" and not column.has_gaps for column in encoding.columns)
+    are_numbers = keys is None and all(
+        column.kind == "number" and not (column.has_gaps or column.sign) for column in encoding.columns
+    )
     if not are_numbers or encoding.decimal == "," or encoding.grouped or len(encoding.columns) < features.shape[1]:
         describe_columns(model, 0, [column.name for column in encoding.columns], encoding.to_array())
 
