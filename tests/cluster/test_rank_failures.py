@@ -39,6 +39,7 @@ intercept = false  # it is not regularised, and would take more rounds
 [model]
 kind = "logistic"
 l2 = 1.0
+refit = false
 [placement]
 replication = 4
 [method]
