@@ -62,7 +62,7 @@ def assert_equals_simulation(raw: dict) -> None:
         assert mine["round"] == theirs["round"]
         assert mine["loss"] == pytest.approx(theirs["loss"], rel=1e-10)
         assert mine["consensus_distance"] == pytest.approx(theirs["consensus_distance"], rel=1e-8, abs=1e-12)
-        has_params = config.method.kind != "lbfgs" or mine is outcome.history[-1]
+        has_params = config.method.kind != "lbfgs" or mine["round"] in (0, outcome.history[-1]["round"])
         assert mine["test_score"] == (pytest.approx(theirs["test_score"]) if has_params else None)
         if config.method.kind != "lbfgs":  # in which ranks may compute shards for others that are late
             assert mine["shard_gradients"] == theirs["shard_gradients"]

@@ -151,7 +151,7 @@ def test_a_finished_model_is_stored_once(session, out):
 @pytest.mark.parametrize(("kind", "seed"), [("logistic", 1), ("softmax", 0)])
 def test_a_run_with_rejected_last_steps_replays(session, out, kind, seed):
     data = {"source": "synthetic_sparse", "synthetic": {**DATA["synthetic"], "n_samples": 1500}}
-    train({"seed": seed, "data": data, "model": {"kind": kind, "l2": 1e-3}}, out=out)
+    train({"seed": seed, "data": data, "model": {"kind": kind, "l2": 1e-3, "refit": False}}, out=out)
     if session.rank == 0:
         replayed = replay(read_run(out))
         assert replayed.agrees
