@@ -161,7 +161,7 @@ class Refit(Linear):
         super().__init__(kind, seed, l2=0.0, **options)
         self.is_test = np.random.default_rng(seed).random(len(self.y)) < 0.2
         unit = replace(self.loss, l2=1.0, l1=1.0).objective(self.x.shape[1], True).penalty
-        search = {"is_short": True, "most_strengths": 3, "most_folds": 2, "leaves_best": True, "is_per_weight": False}
+        search = {"is_short": True, "most_strengths": 3, "most_folds": 2, "is_per_weight": False}
         self.plan = PathPlan(SpreadFolds(1), unit, (0.0,), 1, **search)
 
     def pieces(self, n_pieces, intercept=True):
