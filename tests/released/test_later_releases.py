@@ -93,8 +93,8 @@ def test_a_stored_run_predicts_and_scores_the_same(
 @for_each("run", lambda release: release.runs)
 def test_a_stored_run_is_reported_and_replayed_or_refused(release: Release, run: str) -> None:
     assert re.split("[_-]", run)[0] in goco("report", run)
-    has_replayed = check_replay(run)
-    assert has_replayed == (release is WITH_OWN_MODELS and not release.result_of(run)["resumed_from"])
+    has_defaults_of_today = json.loads(release.contents[f"{run}/run.json"])["config"].get("edition") == 4
+    assert check_replay(run) == has_defaults_of_today
 
 
 @of_all_releases

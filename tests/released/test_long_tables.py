@@ -53,6 +53,6 @@ def test_later_editions_keep_their_test_rows_and_shards(name: str) -> None:
     n_rows, seed, partition = DRAWS[name]
     config = parse_config({"data": {"partition": partition, "shards": 7, "test_fraction": 0.15}})
     numbers = np.arange(n_rows, dtype="<i8")
-    rows = split(config.data, n_rows, seed, numbers % 3.0, edition=2)
+    rows = split(config.data, n_rows, seed, numbers % 3.0)
     parts = [rows.test_rows(slice(0, rows.n_test)), *map(rows.shard_rows, range(7))]
     assert [zlib.crc32(numbers[part]) for part in parts] == WITH_EDITIONS.expected["many rows"][name]["checksums"]

@@ -49,7 +49,8 @@ def assert_good_ridge(out, x, inputs, y, chosen):
 @pytest.mark.parametrize("archive", ["path-1", "path-2"])
 def test_stored_paths_go_on_to_their_results():
     x, y = load_diabetes(return_X_y=True)
-    spread = [tuple(map(np.flatnonzero, SpreadFolds(2).counts(fold, range(len(y))))) for fold in range(2)]
+    folds = SpreadFolds(2).shuffled(len(y))  # a path that had not chosen begins again, with the folds of today
+    spread = [tuple(map(np.flatnonzero, folds.counts(fold, range(len(y))))) for fold in range(2)]
     of_fit, of_run = (LassoCV(alphas=ALPHAS, cv=cv, tol=1e-12, max_iter=10**5).fit(x, y) for cv in (2, spread))
 
     assert fit_directory.read(Path("fit")).path["scored"] == 6

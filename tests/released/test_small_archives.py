@@ -1,4 +1,4 @@
-"""Each run of the archives without ``expected.json`` is reported, loads, and is replayed or refused."""
+"""Each run of the archives without ``expected.json`` is reported, loads, and has a replay that is refused."""
 
 from pathlib import Path
 
@@ -38,4 +38,4 @@ def test_stored_runs_open(archive: str, tmp_path: Path, monkeypatch: pytest.Monk
         monkeypatch.chdir(run.parent)
         assert run.name.replace("_", " ") in goco("report", run.name)
         assert np.linalg.norm(load_model(run).coef_) == pytest.approx(norm, rel=1e-8)
-        assert check_replay(run) == (archive == "solver-6")
+        assert not check_replay(run)

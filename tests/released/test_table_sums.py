@@ -5,6 +5,7 @@ import json
 import numpy as np
 import pandas as pd
 import pytest
+from experiment_tables import plain
 
 from goco_mpi import InputError, LogisticRegression, train
 from goco_mpi.data.files import text_files
@@ -16,7 +17,7 @@ def experiment(tmp_path, n_columns):
     rng, path = np.random.default_rng(0), tmp_path / "t.csv"
     table = "w" + pd.DataFrame(rng.integers(5000, size=(2000, n_columns))).astype(str).add_prefix("c")
     table.assign(x=rng.normal(size=2000), target=rng.integers(2, size=2000)).to_csv(path, index=False)
-    return {"edition": 2, "data": {"source": str(path)}, "model": {"kind": "logistic"}}
+    return plain({"data": {"source": str(path)}, "model": {"kind": "logistic"}})
 
 
 @pytest.mark.variants("all")
@@ -53,7 +54,7 @@ def random_table(has_gaps):
 def stopped_run(tmp_path, monkeypatch, kind, rules, has_gaps=True, is_large=True):
     """Return the experiment and the table of a run with the blocks and the record of a release with these rules."""
     write(table := random_table(has_gaps), path := tmp_path / f"t.{kind}")
-    keys = {"data": {"source": str(path)}, "model": {"kind": "logistic"}, "checkpoint": {"every": 1}}
+    keys = plain({"data": {"source": str(path)}, "model": {"kind": "logistic"}, "checkpoint": {"every": 1}})
     if is_large:
         monkeypatch.setattr(text_files, "BLOCK_BYTES", 1000)
         monkeypatch.setattr(parquet_files, "PART_BYTES", 10_000)
@@ -65,7 +66,12 @@ def stopped_run(tmp_path, monkeypatch, kind, rules, has_gaps=True, is_large=True
         train(keys | {"rounds": 2}, out=tmp_path / "run")
     for record in [tmp_path / "run/run.json", *tmp_path.rglob("complete.json")]:
         document = json.loads(record.read_text())
-        del document["config"]["data"]["reader_options"], document["data"]["other_blocks"]
+        del (
+            document["config"]["data"]["reader_options"],
+            document["config"]["decided"],
+            document["data"]["other_blocks"],
+        )
+        document["config"]["edition"] = 4
         document["config"]["data"]["table_rules"], document["data"]["files"] = rules, None
         record.write_text(json.dumps(document))
     return keys, table

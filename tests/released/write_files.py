@@ -66,6 +66,7 @@ LINKS = [[], [[0, 1, 0.5], [1, 0, 0.5]], [[0, 1, 0.5], [1, 2, 0.5], [2, 0, 0.5]]
 WEIGHTS = [[0.75, 0.25, 0.0], [0.25, 0.5, 0.25], [0.0, 0.25, 0.75]]
 EXPERIMENTS = {
     "default": {**EXACT, **CHURN, "data.weights": "weight"},
+    "one_line": {**EXACT, "data.source": TABLE, "data.target": "churn"},
     "counts": {**EXACT, **VISITS, "data.standardize": True},
     "softmax": {**EXACT, **COLUMNS, "data.columns": FEATURES[1:], "data.target": "town"},
     "sparse_l1": {**EXACT, "data.source": "words.svm", "model.kind": "logistic", "model.l1": 0.005},
@@ -82,6 +83,7 @@ EXPERIMENTS = {
     "schedule": {**GOCO, "topology.kind": "schedule", "topology.schedule": LINKS},
     "one_peer": {**GOCO, "topology.kind": "one_peer"},
     "matrix": {**GOCO, "topology.kind": "matrix", "topology.matrix": WEIGHTS},
+    "goco_searched": {**GOCO, "model.search": True},
     "goco": {**GOSSIP, "method.kind": "goco", "method.max_age": 2},
     "goco_batches": {**REUSE, "method.kind": "goco", "method.batch_size": 5},
     "goco_rates": {**GOSSIP, "method.kind": "goco", "method.rates": "recent", "method.late_gradients": "partial"},
@@ -266,6 +268,7 @@ def write_expected() -> None:
     goco("simulate", "goco.toml", "--ranks", "3", "--out", "simulated")
     goco("simulate", "goco.toml", "--ranks", "3", "--out", "timed", "--time")
     goco("sweep", "sweep.toml", "--out", "sweep", "--jobs", "1")
+    goco("sweep", "sweep.toml", "--out", "sweep", "--member", "0")
     models = {name: fit.fitted() for name, fit in FITS.items()}
     expected["estimators"] = {name: FITS[name].described(model) for name, model in models.items()}
     of_tables = {"loaded": goco_mpi.load_model("default"), "pipeline": models["logistic"].to_sklearn()}
