@@ -14,6 +14,7 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.table import AUTO
 from goco_mpi.data.readers.formats import TABLES, find_files
 from goco_mpi.data.tasks import muted, notify
+from goco_mpi.errors import InputError
 
 if TYPE_CHECKING:
     from goco_mpi.data.first_look import FirstLook
@@ -26,6 +27,7 @@ MODELS = {
     "gamma": "the target is an amount above 0",
     "tweedie": "the target is an amount that may be 0",
 }
+WITHOUT_SAMPLE = "a sample of the rows was refused, so the run uses all columns, and judges all rows."
 _OF_DATA = {f"data.{name}": value for name, value in WITHOUT_LOOK.items()}
 
 
@@ -57,13 +59,13 @@ def decide(given: RunConfig, is_study: bool = False, look: FirstLook | None = No
     config, notices = with_plain_decisions(given), []
     with muted():  # the loading prints the notices about the data
         if look is None and _needs_look(config):
-            from goco_mpi.data.first_look import look_at
-
-            look = look_at(config.data, None if config.model.kind == AUTO else config.model.kind)
-            notices += [*look.left_out_columns, *look.doubts]
+            look = _first_look(config)
+            notices += [*look.left_out_columns, *look.doubts] if look else [WITHOUT_SAMPLE]
         is_limited = config.model.search == AUTO and "rounds" not in config.decided  # the user means a single fit
         if look is not None:
             config = _with_decided(config, _of_model(config, look))
+        elif config.model.search == AUTO:
+            config = _with_decided(config, {"model.search": True})
         if config.model.search is True and (is_study or is_limited or not config.searches):
             from goco_mpi.data.penalty_trial import searched_l2
 
@@ -114,6 +116,18 @@ def with_plain_decisions(config: RunConfig) -> RunConfig:
 def needs_rows(config: RunConfig) -> bool:
     """Return whether `decide` reads rows for a real run, given the result of `with_plain_decisions`."""
     return _needs_look(config) or (config.model.search is True and not config.searches)
+
+
+def _first_look(config: RunConfig) -> FirstLook | None:
+    """Return the look at some rows; None if only the loading of all rows can tell whether they are fine."""
+    from goco_mpi.data.first_look import SampleError, look_at
+
+    try:
+        return look_at(config.data, None if config.model.kind == AUTO else config.model.kind)
+    except SampleError as error:
+        if config.model.kind != AUTO:
+            return None
+        raise InputError(f"{error} That is from a sample. To let the run judge all rows, set model.kind.") from None
 
 
 def _needs_look(config: RunConfig) -> bool:

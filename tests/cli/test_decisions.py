@@ -7,8 +7,9 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
-from sklearn.linear_model import LinearRegression, LogisticRegression
-from sklearn.metrics import log_loss
+from sklearn.datasets import dump_svmlight_file
+from sklearn.linear_model import LinearRegression, LogisticRegression, RidgeCV
+from sklearn.metrics import log_loss, mean_squared_error
 
 import goco_mpi
 from goco_mpi.cli.main import main
@@ -203,3 +204,37 @@ def test_resume_refuses_an_added_or_removed_key(goco, setting, is_in_first):
     goco("run one.toml" + f" --set {setting}" * is_in_first)
     text = goco("run one.toml --resume" + f" --set {setting}" * (not is_in_first), code=2)
     assert f"{setting.partition('=')[0]} was" in text
+
+
+def test_refused_sample_of_large_files_leaves_the_verdict_to_all_rows(goco, monkeypatch):
+    def refusing_samples(*arguments, sample=False, **named):
+        assert sample, "one process would read all rows"
+        raise goco_mpi.InputError("The sample has a doubt.")
+
+    customers().dropna().to_csv("t.csv", index=False)
+    monkeypatch.setattr(first_look, "open_source", refusing_samples)
+    monkeypatch.setattr(first_look, "MAX_REREAD_BYTES", 1000)
+    assert "doubt. That is from a sample. To let the run judge all rows, set model.kind." in goco("run one.toml", 2)
+    assert "a sample of the rows was refused" in goco("run one.toml --set model.kind=logistic")
+    assert recorded("runs/one")["model"]["search"] is True
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("n_features", "searches"), [(3, False), (100, True)])
+def test_wide_svmlight_file_gets_a_search(tmp_path, n_features, searches):
+    rows = np.random.default_rng(0).normal(size=(300, n_features))
+    dump_svmlight_file(rows, rows[:, 0] + 0.5, source := str(tmp_path / "t.svm"))
+    assert decide(goco_mpi.parse_config({"data": {"source": source}})).config.searches == searches
+
+
+def test_trial_chooses_a_penalty_near_that_of_scikit_learn(goco):
+    """Ten of the 200 features matter, so that the best penalty is far from none."""
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=(2300, 200))
+    table = pd.DataFrame(x).add_prefix("x").assign(y=0.3 * x[:, :10].sum(axis=1) + rng.normal(size=len(x)))
+    table[:300].to_csv("t.csv", index=False)
+    goco("simulate one.toml --ranks 2 --set data.test_fraction=0")
+    new = table[300:].drop(columns="y")
+    ours, theirs = goco_mpi.load_model("runs/one"), RidgeCV(np.logspace(0, 4, 41)).fit(x[:300], table["y"][:300])
+    errors = [mean_squared_error(table["y"][300:], one) for one in (ours.predict(new), theirs.predict(x[300:]))]
+    assert errors[0] < 1.05 * errors[1]

@@ -137,3 +137,19 @@ def test_chance_does_not_decide_whether_many_columns_are_hashed():
         samples = np.random.default_rng(0).normal(effect, 0.004, (200, 8))
         assert sum(are_below([Effect(part, 0.004) for part in parts], 0.03) for parts in samples) == n_hashed
     assert not are_below([Effect(0.0, 0.004)] * 20 + [Effect(0.05, 0.004)], 0.03)
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("intercept", "weight", "is_hashed"), [(-5.3, 1.2, False), (0.0, 0.1, True)])
+def test_a_strong_column_of_rare_events_is_not_hashed(monkeypatch, intercept, weight, is_hashed):
+    """Both columns explain under 3 % of the variance. For rare events that is much of the loss."""
+    monkeypatch.setattr(text_files, "BLOCK_BYTES", 1 << 22)
+    for name in "MANY_FEATURES", "FEWEST_HASHES":
+        monkeypatch.setattr(first_look, name, 1024)
+    rng = np.random.default_rng(0)
+    shop, effects = rng.integers(20_000, size=60_000), weight * rng.normal(size=20_000).clip(-2, 2)
+    events = intercept + effects[shop] + rng.logistic(size=len(shop)) > 0
+    pd.DataFrame({"shop": [f"s{one}" for one in shop], "y": events}).to_csv("t.csv", index=False)
+    look = first_look.look_at(DataConfig(source="t.csv", target="y"))
+    assert are_below(look.effects, first_look.SMALL_EFFECT)
+    assert (look.early_hashing() is not None) == is_hashed
