@@ -132,7 +132,7 @@ def test_each_table_of_costs_states_its_resolution(goco, every):
 
 
 def test_a_sweep_that_has_only_begun_is_collected(tmp_path, capsys):
-    (tmp_path / "s.toml").write_text("base = {rounds = 3}\ngrid = {seed = [0, 1]}\n")
+    (tmp_path / "s.toml").write_text('base = {rounds = 3, data.source = "synthetic"}\ngrid = {seed = [0, 1]}\n')
     command = ["sweep", str(tmp_path / "s.toml"), "--out", str(tmp_path / "begun")]
     assert [main([*command, word]) for word in ("--collect", "--member=0", "--collect")] == [2, 0, 0]
     assert "0 of 2 members" in capsys.readouterr().out

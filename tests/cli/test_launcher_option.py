@@ -14,7 +14,7 @@ def test_invalid_command_prints_one_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], given: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    Path("sweep.toml").write_text('ranks = 2\nbase = {}\ngrid = {"seed" = [0]}\n')
+    Path("sweep.toml").write_text('ranks = 2\nbase = {data.source = "synthetic"}\ngrid = {"seed" = [0]}\n')
     assert main(["sweep", "sweep.toml", "--mpiexec", given]) == 2
     said = capsys.readouterr().err
     assert said.startswith("goco: --mpiexec must be a command")
