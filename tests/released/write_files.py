@@ -45,7 +45,7 @@ CHURN = {**COLUMNS, "data.target": "churn", "model.kind": "logistic"}
 SPENT = {**COLUMNS, "data.target": "spent", "model.kind": "least_squares"}
 VISITS = {**COLUMNS, "data.target": "visits", "model.kind": "poisson", "model.l2": 0.01}
 VISITS |= {f"data.{role}": name for role, name in OFFSETS.items()}
-EXACT = {"checkpoint.every": 1, "record.every": 4}
+EXACT = {"model.search": False, "checkpoint.every": 1, "record.every": 4}
 PATH = {"checkpoint.every": 7, "path.folds": 2, "path.count": 4}
 SYNCHRONOUS = {**CHURN, "seed": 3, "rounds": 12, "data.shards": 6, "record.every": 4, "checkpoint.every": 6}
 # Without deadlines the seed alone decides what is late or lost, so these runs can be repeated.
@@ -66,7 +66,7 @@ LINKS = [[], [[0, 1, 0.5], [1, 0, 0.5]], [[0, 1, 0.5], [1, 2, 0.5], [2, 0, 0.5]]
 WEIGHTS = [[0.75, 0.25, 0.0], [0.25, 0.5, 0.25], [0.0, 0.25, 0.75]]
 EXPERIMENTS = {
     "default": {**EXACT, **CHURN, "data.weights": "weight"},
-    "one_line": {**EXACT, "data.source": TABLE, "data.target": "churn"},
+    "one_line": {"data.source": TABLE, "data.target": "churn", "checkpoint.every": 4},
     "counts": {**EXACT, **VISITS, "data.standardize": True},
     "softmax": {**EXACT, **COLUMNS, "data.columns": FEATURES[1:], "data.target": "town"},
     "sparse_l1": {**EXACT, "data.source": "words.svm", "model.kind": "logistic", "model.l1": 0.005},
@@ -83,7 +83,6 @@ EXPERIMENTS = {
     "schedule": {**GOCO, "topology.kind": "schedule", "topology.schedule": LINKS},
     "one_peer": {**GOCO, "topology.kind": "one_peer"},
     "matrix": {**GOCO, "topology.kind": "matrix", "topology.matrix": WEIGHTS},
-    "goco_searched": {**GOCO, "model.search": True},
     "goco": {**GOSSIP, "method.kind": "goco", "method.max_age": 2},
     "goco_batches": {**REUSE, "method.kind": "goco", "method.batch_size": 5},
     "goco_rates": {**GOSSIP, "method.kind": "goco", "method.rates": "recent", "method.late_gradients": "partial"},
