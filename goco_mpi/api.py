@@ -114,6 +114,7 @@ def train(
     began_s = time.perf_counter()
     with _run_session(comm, ranks, ends_process, out, resume) as (session, signals):
         from goco_mpi.config.notices import graph_notices
+        from goco_mpi.data.decisions import check_new_output
         from goco_mpi.mpi.membership.own_signs import own
         from goco_mpi.mpi.run.checkpoint.job_experiment import decisions_of_job, experiment_of_job
         from goco_mpi.mpi.run.run_files import RunDirectory
@@ -128,6 +129,8 @@ def train(
         def read() -> "RunConfig":
             given = _read(config, overrides, verbose)
             _check_out_given(given, out, resume)
+            if out is not None:
+                check_new_output(given, Path(out))
             return given
 
         def complete() -> "RunConfig":

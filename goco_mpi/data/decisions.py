@@ -3,6 +3,8 @@
 A decided experiment has a value for each of these keys, and lists them in ``decided``. Deciding it again reads no file.
 """
 
+import os
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from goco_mpi.config.compatibility import resolve
@@ -15,6 +17,7 @@ from goco_mpi.core.table import AUTO
 from goco_mpi.data.readers.formats import TABLES, find_files
 from goco_mpi.data.tasks import muted, notify
 from goco_mpi.errors import InputError
+from goco_mpi.record.own_files import check_writable
 
 if TYPE_CHECKING:
     from goco_mpi.data.first_look import FirstLook
@@ -113,8 +116,14 @@ def with_plain_decisions(config: RunConfig) -> RunConfig:
     return config
 
 
+def check_new_output(config: RunConfig, out: Path) -> None:
+    """Refuse a new run directory that cannot be written, before the decisions for an experiment read any rows."""
+    if needs_rows(config) and not os.path.lexists(out):
+        check_writable(out, "--out")
+
+
 def needs_rows(config: RunConfig) -> bool:
-    """Return whether `decide` reads rows for a real run, given the result of `with_plain_decisions`."""
+    """Return whether `decide` may read rows for a real run. After `with_plain_decisions`, it surely does."""
     return _needs_look(config) or (config.model.search is True and not config.searches)
 
 
