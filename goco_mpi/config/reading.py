@@ -43,7 +43,7 @@ from goco_mpi.core.methods.allreduce import AllreduceOptions
 from goco_mpi.core.methods.goco import GocoOptions
 from goco_mpi.core.table import AUTO, Table
 from goco_mpi.errors import InputError, shell_word
-from goco_mpi.upgrade.experiments import given_experiment, notices_of_given, recorded_experiment, with_searched_l2
+from goco_mpi.upgrade.experiments import given_experiment, keys_replaced_by, notices_of_given, recorded_experiment
 
 
 def read_config(path: str | Path, overrides: Sequence[str] = (), quiet: bool = False) -> RunConfig:
@@ -71,7 +71,7 @@ def read_config(path: str | Path, overrides: Sequence[str] = (), quiet: bool = F
         If the file is missing, empty or not TOML, a key is unknown, or a value is not allowed.
     """
     path = Path(path)
-    raw = read_tables(path, "experiment")
+    raw = read_toml(path, "experiment")
     if not raw and not overrides:  # perhaps goco init has failed
         raise InputError(f"The experiment file {str(path)!r} has no keys. goco init DATA writes one for your data.")
     dropped = change_keys(raw, dict(map(parse_override, overrides)), "--set ") if overrides else []
@@ -94,14 +94,9 @@ def notify_of_old_keys(raw: Mapping[str, Any]) -> None:
 
 def default_method_of(path: str | Path, overrides: Sequence[str] = ()) -> tuple[str, str] | None:
     """Return the method of an experiment file and the reason for it; None if the file names a method."""
-    raw = read_tables(Path(path), "experiment")
+    raw = read_toml(Path(path), "experiment")
     change_keys(raw, dict(map(parse_override, overrides)), "--set ")
     return None if "kind" in raw.get("method", {}) else default_method(raw)
-
-
-def read_tables(path: Path, what: str) -> dict[str, Any]:
-    """Read the tables of an experiment as `read_toml` does, ready for `change_keys`."""
-    return with_searched_l2(read_toml(path, what))
 
 
 def read_toml(path: Path, what: str) -> dict[str, Any]:
@@ -168,7 +163,7 @@ def _parsed(raw: dict[str, Any]) -> RunConfig:
         tables["data"] = {"partition": "in_order", **tables.get("data", {})}
     config = without_open_keys(without_needless_search(replace(_convert(tables, RunConfig), method=method)))
     if "rounds" not in tables:
-        config = replace(config, rounds=config.default_rounds, decided=tuple(sorted({*config.decided, "rounds"})))
+        config = config.with_decided({"rounds": config.default_rounds})
     config = with_short_max_age(config, given)
     if "learning_rate_scale" not in given:
         config = with_rate_of_schedule(config)
@@ -244,10 +239,13 @@ def change_keys(raw: dict[str, Any], settings: Mapping[str, Any], where: str = "
         put(raw, key, value, f"{where}{key}")
     given = flat(raw)
     known, known_before = keys_of(options_class(raw)), keys_of(before)
+    replaced = keys_replaced_by(given, settings.keys())
 
     def is_dropped(name: str) -> bool:
         if name in settings:
             return False
+        if name in replaced:
+            return True
         if name == "model.search":
             return any(key in settings for key in PENALTIES)
         if name == "model.l2" and settings.get("model.search"):

@@ -279,6 +279,10 @@ class RunConfig(Table, frozen=True):
         has_default_rounds = "rounds" in self.decided and self.rounds == found.rounds == self.default_rounds
         return replace(found, rounds=found.default_rounds) if has_default_rounds else found
 
+    def with_decided(self, values: Mapping[str, Any]) -> RunConfig:
+        """Return `with_keys`, and list these keys as ``decided``."""
+        return self.with_keys({**values, "decided": tuple(sorted({*self.decided, *values}))})
+
     @property
     def searches(self) -> bool:
         """Whether the rounds of the run search for the penalty."""

@@ -4,6 +4,7 @@ A decided experiment has a value for each of these keys, and lists them in ``dec
 """
 
 import os
+import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -16,7 +17,6 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.table import AUTO
 from goco_mpi.data.readers.formats import TABLES, find_files
 from goco_mpi.data.tasks import muted, notify
-from goco_mpi.errors import InputError
 from goco_mpi.record.own_files import check_writable
 
 if TYPE_CHECKING:
@@ -66,16 +66,16 @@ def decide(given: RunConfig, is_study: bool = False, look: FirstLook | None = No
             notices += [*look.left_out_columns, *look.doubts] if look else [WITHOUT_SAMPLE]
         is_limited = config.model.search == AUTO and "rounds" not in config.decided  # the user means a single fit
         if look is not None:
-            config = _with_decided(config, _of_model(config, look))
+            config = config.with_decided(_of_model(config, look))
         elif config.model.search == AUTO:
-            config = _with_decided(config, {"model.search": True})
+            config = config.with_decided({"model.search": True})
         if config.model.search is True and (is_study or is_limited or not config.searches):
             from goco_mpi.data.penalty_trial import searched_l2
 
             config = resolve(config)  # a wrong key should not wait for the trial
-            config = _with_decided(config, {"model.search": False, "model.l2": searched_l2(config)})
+            config = config.with_decided({"model.search": False, "model.l2": searched_l2(config)})
     if look is not None:
-        config = _with_decided(config, _of_columns(config, look))
+        config = config.with_decided(_of_columns(config, look))
     config = resolve(_with_open_keys(config, _OF_DATA))
     return Decisions(with_one_fit(config) if is_study else config, notices + _sentences(given, config))
 
@@ -90,13 +90,18 @@ def decided(given: RunConfig, is_study: bool = False, quiet: bool = False) -> Ru
 
 def decided_for_store(given: RunConfig) -> RunConfig:
     """Return `decided` for a shard store, which only takes the keys of ``[data]``. A run on it decides the others."""
+    from goco_mpi.data.first_look import UnknownModelError
+
     if not _has_open_columns(config := with_plain_decisions(given)):
         return config
-    config, notices = decide(config)
+    try:
+        found, notices = decide(config)
+    except UnknownModelError:  # any targets can be stored as classes
+        found, notices = decide(config.with_keys({"model.kind": "softmax"}))
     for notice in notices:
-        if "model." not in notice:
+        if not re.search(r"model\.(kind|search) = ", notice):
             notify(notice)
-    return config
+    return found
 
 
 def with_plain_decisions(config: RunConfig) -> RunConfig:
@@ -107,10 +112,10 @@ def with_plain_decisions(config: RunConfig) -> RunConfig:
     if config.model.kind == AUTO and source in SYNTHETIC:
         of_classes = "logistic" if config.data.synthetic.n_classes == 2 else "softmax"
         is_number = source in ("synthetic", "synthetic_regression")
-        config = _with_decided(config, {"model.kind": "least_squares" if is_number else of_classes})
+        config = config.with_decided({"model.kind": "least_squares" if is_number else of_classes})
     has_known_loss = source in SYNTHETIC or config.stop.target_loss is not None
     if config.model.search == AUTO and (has_known_loss or config.model.standard_errors):
-        config = _with_decided(config, {"model.search": False})
+        config = config.with_decided({"model.search": False})
     if _has_open_columns(config) and find_files(config.data)[0] not in TABLES:
         config = _with_open_keys(config, _OF_DATA)
     return config
@@ -129,14 +134,15 @@ def needs_rows(config: RunConfig) -> bool:
 
 def _first_look(config: RunConfig) -> FirstLook | None:
     """Return the look at some rows; None if only the loading of all rows can tell whether they are fine."""
-    from goco_mpi.data.first_look import SampleError, look_at
+    from goco_mpi.data.first_look import SampleError, UnknownModelError, look_at
 
     try:
         return look_at(config.data, None if config.model.kind == AUTO else config.model.kind)
     except SampleError as error:
         if config.model.kind != AUTO:
             return None
-        raise InputError(f"{error} That is from a sample. To let the run judge all rows, set model.kind.") from None
+        advice = "That is from a sample. To let the run judge all rows, set model.kind."
+        raise UnknownModelError(f"{error} {advice}") from None
 
 
 def _needs_look(config: RunConfig) -> bool:
@@ -177,11 +183,7 @@ def _of_columns(config: RunConfig, look: FirstLook) -> dict[str, Any]:
 
 
 def _with_open_keys(config: RunConfig, values: dict[str, Any]) -> RunConfig:
-    return _with_decided(config, {key: value for key, value in values.items() if value_of(config, key) is None})
-
-
-def _with_decided(config: RunConfig, values: dict[str, Any]) -> RunConfig:
-    return config.with_keys({**values, "decided": tuple(sorted({*config.decided, *values}))})
+    return config.with_decided({key: value for key, value in values.items() if value_of(config, key) is None})
 
 
 def _sentences(given: RunConfig, config: RunConfig) -> list[str]:

@@ -98,7 +98,7 @@ class RunSamples(Samples):
         if is_unbounded(self.objective, strength, is_table=prepared.encoding is not None):
             has_errors = bool(self.config.model.standard_errors)
             prepared = examined(prepared, self._value_counts(train, owned, group), self.intercept, has_errors)
-        if (encoding := _encoding_of(source)) is not None:
+        if (encoding := encoding_of(source)) is not None:
             prepared = with_groups(
                 prepared,
                 encoding,
@@ -146,7 +146,7 @@ class RunSamples(Samples):
         self, source: Source, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks
     ) -> Array | None:
         """Give the numbers the penalty of standardized ones; return `Preparation.scored_scales`. Collective."""
-        objective, encoding, settings = self.objective, _encoding_of(source), self.objective.settings
+        objective, encoding, settings = self.objective, encoding_of(source), self.objective.settings
         n_numbers = len(encoding.numeric) if encoding else 0 if source.sparse else source.n_features
         assert settings is not None
         if not (n_numbers and (settings.l2 or settings.l1 or self.config.chosen_penalty)):
@@ -310,7 +310,7 @@ def _is_compact(source: Source, config: RunConfig) -> bool:
     return layout is not None and is_kept_compact(config, source.n_features, len(layout.means), len(layout.starts))
 
 
-def _encoding_of(source: Source) -> Encoding | None:
+def encoding_of(source: Source) -> Encoding | None:
     """Return the encoding of a table, or of a store that was made from one."""
     if source.stored_encoding is None:
         return None
@@ -321,7 +321,7 @@ def _encoding_of(source: Source) -> Encoding | None:
 
 def _check_errors(config: RunConfig, source: Source) -> None:
     """Refuse data without standard errors. The keys are checked again, as ``model.kind`` may have been a guess."""
-    categorical = encoding.categorical if (encoding := _encoding_of(source)) else ()
+    categorical = encoding.categorical if (encoding := encoding_of(source)) else ()
     found = standard_error_rules.of_keys(config)
     found |= standard_error_rules.of_features(source.n_features, [one.name for one in categorical if one.n_hashes])
     is_unstated = source.has_weights and config.path.weights_are_counts is None
@@ -330,7 +330,7 @@ def _check_errors(config: RunConfig, source: Source) -> None:
 
 
 def _check_offsets(objective: Objective, source: Source) -> None:
-    encoding = _encoding_of(source)
+    encoding = encoding_of(source)
     assert encoding is not None  # only tables have offsets
     if error := offset_error(objective, encoding.exposure is not None, "data."):
         raise InputError(error)
@@ -343,5 +343,5 @@ def _default_l2(config: RunConfig, source: Source, total_weight: float) -> float
     """
     is_needed = not objectives.is_regression(config.model.kind)
     if objectives.has_log_link(config.model.kind):
-        is_needed = bool((encoding := _encoding_of(source)) and encoding.categorical)
+        is_needed = bool((encoding := encoding_of(source)) and encoding.categorical)
     return 1.0 / total_weight if is_needed else 0.0

@@ -34,15 +34,16 @@ def _as_recorded(config: RunConfig, recorded: RunConfig, is_study: bool) -> RunC
     known = keys_of(type(config.method))
 
     def is_open(key: str) -> bool:
-        if key == "model.search" and config.model.search is True:  # a trial may have taken its place
-            return is_study or not config.searches
+        if key == "model.search" and config.model.search is True:  # a trial has taken its place
+            return "model.l2" in recorded.decided and (is_study or not config.searches)
+        if key == "model.l2" and recorded.model.l2 and config.model.search is False:  # it is that of a trial
+            return False
         if key.startswith("method.") and config.method.kind != recorded.method.kind:
             return False
         return key in known and key != "rounds" and value_of(config, key) == known[key].default
 
-    taken = {key: value_of(recorded, key) for key in recorded.decided if is_open(key)}
-    taken["decided"] = tuple(sorted({*config.decided, *taken}))
-    taken["data.reader_options"] = options = recorded.data.reader_options
+    decided = config.with_decided({key: value_of(recorded, key) for key in recorded.decided if is_open(key)})
+    options = recorded.data.reader_options
     if ReaderOption.UNCHECKED_QUOTES in options and config.data.quotes == UNCHECKED and recorded.data.quotes is True:
-        taken["data.quotes"] = True  # the same in other words
-    return config.with_keys(taken)
+        decided = decided.with_keys({"data.quotes": True})  # the same in other words
+    return decided.with_keys({"data.reader_options": options})

@@ -11,7 +11,7 @@ Examples
 {'kind': 'softmax', 'search': False, 'refit': False, 'scaled_penalty': False}
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from typing import Any
 
 from goco_mpi.errors import InputError
@@ -33,7 +33,7 @@ def given_experiment(tables: Mapping[str, Any], method: str) -> Tables:
     InputError
         If no release had their edition.
     """
-    found = _copied(without_rules(with_searched_l2(tables)))
+    found = _copied(without_rules(_with_searched_l2(tables)))
     if _get(found, "data.loose_forms") and (options := _get(found, "data.reader_options")):  # of an unfinished fit
         found["data"]["reader_options"] = [name for name in options if name != "strict_forms"]
     edition = found.pop("edition", None)
@@ -52,7 +52,7 @@ def given_experiment(tables: Mapping[str, Any], method: str) -> Tables:
 
 def without_search(tables: Mapping[str, Any]) -> Tables:
     """Return the tables of a sweep's member, which have an edition, with its data. Earlier sweeps never searched."""
-    found = with_searched_l2(tables)
+    found = _with_searched_l2(tables)
     _fill_in(found, _default_source(found))
     if _get(found, "model.search"):
         found["model"]["search"] = False
@@ -61,7 +61,7 @@ def without_search(tables: Mapping[str, Any]) -> Tables:
     return found
 
 
-def with_searched_l2(tables: Mapping[str, Any]) -> Tables:
+def _with_searched_l2(tables: Mapping[str, Any]) -> Tables:
     """Return the tables with the penalty that ``goco init`` has chosen as ``model.l2``, unless keys replace it."""
     found = _copied(tables)
     if (searched := _pop(found, "model.searched_l2")) is not None:
@@ -70,6 +70,14 @@ def with_searched_l2(tables: Mapping[str, Any]) -> Tables:
         if not (has_l2 or any(_get(found, key) for key in others)):
             found["model"]["l2"] = searched
     return found
+
+
+def keys_replaced_by(given: Mapping[str, Any], changed: Set[str]) -> set[str]:
+    """Return the old keys that go if others are changed. The penalty that ``goco init`` chose is for one model."""
+    if "model.searched_l2" not in given or changed.isdisjoint(("model.l2", "model.l1", "model.positive", "model.kind")):
+        return set()
+    is_copy = "model.kind" in changed and given.get("model.l2") == given["model.searched_l2"]
+    return {"model.searched_l2", "model.l2"} if is_copy else {"model.searched_l2"}
 
 
 def notices_of_given(tables: Mapping[str, Any]) -> list[str]:
@@ -88,7 +96,7 @@ def recorded_experiment(tables: Mapping[str, Any]) -> Tables:
     """Return the experiment of a run or a checkpoint with today's keys. Its old defaults count as decisions."""
     if not is_of_earlier_release(tables):
         return dict(tables)
-    found = _copied(with_reader_options(with_searched_l2(tables)))
+    found = _copied(with_reader_options(_with_searched_l2(tables)))
     edition, model = found.pop("edition", 1), found.setdefault("model", {})
     options = {"one_span": edition == 1, "csr_rows": edition == 1, "strict_forms": not _get(found, "data.loose_forms")}
     found["data"]["reader_options"] = [*found["data"]["reader_options"], *filter(options.get, options)]
@@ -101,7 +109,8 @@ def recorded_experiment(tables: Mapping[str, Any]) -> Tables:
     defaults = _default_source(found) | _defaults(found, edition, _get(found, "method.kind"))
     _fill_in(found, defaults)
     decided = {key for key, value in defaults.items() if _get(found, key) == value}
-    decided |= {"model.search", "model.l2"} if _has_blank_l2(found) else {"model.search"}
+    has_no_l2 = model.get("l2") is None or _has_blank_l2(found)  # no trial has filled it in, though a search was asked
+    decided |= {"model.search", "model.l2"} if has_no_l2 else {"model.search"}
     return found | {"decided": sorted(decided)}
 
 

@@ -65,7 +65,7 @@ def possible_rules(records: Iterable[Mapping[str, Any]]) -> list[list[Rules]]:
 def member_tables(given: Mapping[str, Any], rules: Rules) -> Tables:
     """Return the tables of a member, for `given_experiment`. Old keys in the sweep file overrule the ``rules``."""
     found = without_search({"edition": rules.edition, **given})
-    if isinstance(data := found["data"], dict):
+    if isinstance(data := found.setdefault("data", {}), dict):
         if (options := given_options(given)) is None:
             options = [name for name in rules.options if name != _STRICT]
         is_loose = data.get("loose_forms", _STRICT not in rules.options)

@@ -44,6 +44,7 @@ def customers(target="classes", seed=0):
     targets = {
         "classes": np.where(signal + noise > 0, "yes", "no"),
         "three classes": np.array(["low", "mid", "high"])[np.digitize(signal + noise, [-1, 1])],
+        "few prices": 100 + 5 * np.digitize(signal + noise, np.linspace(-4, 4, 7)),
         "prices": (200 + 10 * signal + noise).round(),
     }
     table = pd.DataFrame(
@@ -238,3 +239,27 @@ def test_trial_chooses_a_penalty_near_that_of_scikit_learn(goco):
     ours, theirs = goco_mpi.load_model("runs/one"), RidgeCV(np.logspace(0, 4, 41)).fit(x[:300], table["y"][:300])
     errors = [mean_squared_error(table["y"][300:], one) for one in (ours.predict(new), theirs.predict(x[300:]))]
     assert errors[0] < 1.05 * errors[1]
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("n_rows", "setting"), [(N_ROWS, "model.search=false"), (20, "model.search=true")])
+def test_resume_refuses_another_choice_than_that_of_the_trial(goco, n_rows, setting):
+    customers("classes" if n_rows == N_ROWS else "prices")[:n_rows].to_csv("t.csv", index=False)
+    goco("simulate one.toml --ranks 2 --set data.shards=2")
+    assert "model.l2 was" in goco(f"simulate one.toml --ranks 2 --set data.shards=2 --resume --set {setting}", code=2)
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(
+    ("name", "keys", "kind"),
+    [("price", "", "least_squares"), ("claims", "", "poisson"), ("y", "--set data.exposure=small", "poisson")],
+)
+def test_a_store_gets_the_model_of_its_table(goco, name, keys, kind):
+    customers("few prices").rename(columns={"y": name}).to_csv("t.csv", index=False)
+    goco(f"shard t.csv store --target {name} --shards 2 {keys}")
+    assert decide(goco_mpi.parse_config({"data": {"source": "store"}})).config.model.kind == kind
+
+
+def test_a_store_takes_a_target_that_suggests_no_model(goco):
+    customers().drop(columns="y").to_csv("t.csv", index=False)
+    assert f"{N_ROWS} rows of 2 features" in goco("shard t.csv store --target customer_id --shards 2")

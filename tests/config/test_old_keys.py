@@ -123,6 +123,12 @@ def test_set_replaces_the_penalty_of_an_earlier_init(read):
 
 
 @pytest.mark.variants("all")
+@pytest.mark.parametrize("setting", ["model.l1=0.01", "model.positive=true", "path.penalty=l1", "model.kind=logistic"])
+def test_the_penalty_of_an_earlier_init_yields_to_another_model(read, setting):
+    assert read(SEARCHED, setting) == read(EDITION_4, setting)
+
+
+@pytest.mark.variants("all")
 @pytest.mark.parametrize("edition", [0, 5, 2.5, "4", True, [4]], ids=repr)
 def test_an_edition_that_no_release_had_is_refused(read, edition):
     with pytest.raises(InputError) as refused:

@@ -136,3 +136,11 @@ def test_the_work_grows_with_the_members_and_not_with_their_pairs(monkeypatch):
     edit("rules", "seed = [0, 1]", f"seed = {list(range(10))}")
     assert len(members("rules")) == 20
     assert len(calls) <= 2 * 20 + 4
+
+
+def test_a_member_may_have_a_model_of_the_user_and_no_data():
+    Path("model.py").write_text("def build(): ...")
+    Path("own.toml").write_text('base = { model.kind = "model.py:build", method.learning_rate = 0.1 }')
+    shutil.copytree("digits", "own")
+    (member,) = members("own")
+    assert (member.config_error, member.config.data.source) == ("", "")

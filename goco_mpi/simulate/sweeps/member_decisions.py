@@ -30,7 +30,7 @@ class MemberDecisions:
             config = with_recorded_decisions(config, resumed, is_study=True)
         subject = _subject(config)
         if (values := self._known.get(subject)) is not None:
-            config = config.with_keys({**values, "decided": tuple(sorted({*config.decided, *values}))})
+            config = config.with_decided(values)
         found, notices = decide(config, is_study=True)
         if values is None:
             self._known[subject] = _taken(config, found)

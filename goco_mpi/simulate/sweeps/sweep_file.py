@@ -45,7 +45,7 @@ from goco_mpi.config.size_limits import MAX_MEMBERS, check_ranks, check_shard_li
 from goco_mpi.core.methods import is_outside_method, method_class, method_kinds
 from goco_mpi.errors import InputError, check_one_of, check_range
 from goco_mpi.simulate.sweeps.sweep_identity import identity_of
-from goco_mpi.upgrade.experiments import given_experiment, notices_of_given, with_searched_l2
+from goco_mpi.upgrade.experiments import given_experiment, notices_of_given
 from goco_mpi.upgrade.sweeps import Rules, member_tables
 
 MODES = ("simulate", "mpi", "time")
@@ -153,8 +153,6 @@ def read_sweep(path: str | Path, only: int | None = None, rules: Rules | None = 
         if mode == "simulate":
             raise InputError("scaling compares seconds, and needs mode = 'mpi' or 'time'. Set the mode.")
     base = _base(raw.get("base", {}), path.parent)
-    if rules is None:
-        base = with_searched_l2(base)
     if RANKS in raw:
         base[RANKS] = raw[RANKS]
     variants, grid = _variants(raw.get("variant", []), base), _grid(raw.get("grid", {}), base)

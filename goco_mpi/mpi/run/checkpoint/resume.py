@@ -308,7 +308,8 @@ def _has_seen_test_rows(result: dict[str, Any]) -> bool:
 def check_warm_start(ranks: Ranks, source: Path, params: Array, n_params: int, is_table: bool) -> None:
     """Raise an `InputError` on every rank if the result of `warm_start` does not have the size of this run."""
     if params.shape != (n_params,):
-        of_tables = " Name the kinds of its columns in data.numbers and data.categories." if is_table else ""
+        keys = "model.kind, data.ignore, data.numbers and data.categories"
+        of_tables = f" Name its model and the kinds of its columns in {keys}." if is_table else ""
         raise ranks.agreed(
             InputError(
                 f"--warm-start needs as many parameters as the experiment has: {n_params}. Got {params.size} in "
