@@ -152,14 +152,18 @@ class RunSamples(Samples):
         if not (n_numbers and (settings.l2 or settings.l1 or self.config.chosen_penalty)):
             return None
         scales = np.ones(source.n_features)
-        scales[:n_numbers] = number_scales(train, owned, n_numbers, group)
+        fillings = np.full(n_numbers, np.nan)
+        if encoding:
+            fillings[:] = [column.mean if column.has_gaps else np.nan for column in encoding.numeric]
+        scales[:n_numbers] = number_scales(train, owned, self.split, fillings, group)
         objective.settings = replace(settings, scales=scales)
         objective.penalty = objective.settings.objective(source.n_features, self.intercept).penalty
         if (is_test := self._deviating_test_rows(train)) is None:
             return None
         weights = train.weights * ~is_test
         share = standardize.ordered_sum({k: weights[rows].sum(keepdims=True) for k, rows in owned.items()}, 1, group)
-        return number_scales(replace(train, weights=weights / share), owned, n_numbers, group) / scales[:n_numbers]
+        scored = replace(train, weights=weights / share)
+        return number_scales(scored, owned, self.split, fillings, group) / scales[:n_numbers]
 
     def _first_intercept(self, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks) -> Array | None:
         """Return the best one for the offsets alone, unless the method finds it itself. Collective."""
