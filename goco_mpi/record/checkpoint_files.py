@@ -55,6 +55,8 @@ VERSION = "version"
 """A key of ``complete.json``: the version of goco that has written the checkpoint."""
 BY_DEVIATION = "by_deviation"
 """A key of ``complete.json``. A run without it has divided all sparse features by their root mean square."""
+KNOWS_TEST_ROWS = "knows_test_rows"
+"""A key of ``complete.json`` and of a result: the warm start may have been fitted to the test rows."""
 MAY_LACK_RANKS = "may_lack_ranks"
 """A key of ``complete.json`` in an accepted checkpoint. Its ``rounds`` are those of the rank that has accepted it."""
 IS_RECORDED = "is_recorded"
@@ -186,6 +188,7 @@ class CheckpointFiles:
         data: DataIdentity | None = None,
         claim: Claim | None = None,
         keeps_first_scaling: bool = False,
+        knows_test_rows: bool = False,
     ) -> None:
         self.directory = directory
         self._document = {
@@ -198,6 +201,8 @@ class CheckpointFiles:
         }
         if config.data.standardize and not keeps_first_scaling:
             self._document[BY_DEVIATION] = True
+        if knows_test_rows:
+            self._document[KNOWS_TEST_ROWS] = True
         if claim is not None:
             self._document["job"] = claim.token
         self._claim = claim

@@ -141,6 +141,8 @@ class Outcome:
         The first values in each shard, if a column has divided the rows.
     rows_missing_before : list of int, optional
         The rounds of the rows of ``history`` that follow the rounds of a job without a record, except its first row.
+    knows_test_rows : bool, optional
+        True if the test scores are withheld, as the warm start may have been fitted to the test rows.
     score_name, loss_rows, model_state : optional
         For a model of the user: the name of its score, the size of any sample for its loss, and its named arrays.
     """
@@ -185,6 +187,7 @@ class Outcome:
     job_s: float | None = None
     sites: list[list[str]] | None = None
     rows_missing_before: list[int] | None = None
+    knows_test_rows: bool | None = None
     score_name: str | None = None
     loss_rows: int | None = None
     model_state: Mapping[str, NDArray[Any]] | None = None

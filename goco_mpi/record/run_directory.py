@@ -61,6 +61,7 @@ OPTIONAL_RESULTS = (
     "job_s",
     "sites",
     "rows_missing_before",
+    "knows_test_rows",
     "score_name",
     "loss_rows",
 )

@@ -152,13 +152,6 @@ def test_predict_names_the_categories_of_only_the_latest_rows(goco):
     assert "test rows" not in goco("predict runs/e t.csv")
 
 
-@pytest.mark.medium
-def test_warm_start_from_all_rows_gets_a_notice(goco):
-    goco("init diabetes")
-    goco("run e.toml")
-    assert "fitted to its test rows too" in goco("run e.toml --out again --warm-start runs/e --set model.refit=false")
-
-
 @pytest.mark.parametrize("name", ["t.csv", "t.parquet", "."])
 def test_run_of_a_table_names_init(goco, name):
     write_claims()

@@ -22,7 +22,7 @@ from goco_mpi.mpi import process_failures
 from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.presence import answers
-from goco_mpi.mpi.run import harmful_keys, same_data
+from goco_mpi.mpi.run import harmful_keys, same_data, seen_test_rows
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.engine import Engine
@@ -33,6 +33,8 @@ from goco_mpi.mpi.run.sums.sum_engine import SumEngine
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.stop.stop_requests import StopRequests
+from goco_mpi.record.checkpoint_files import KNOWS_TEST_ROWS
+from goco_mpi.record.data_identity import DataIdentity
 from goco_mpi.record.outcome import Outcome
 
 Describe = Callable[[Outcome], Outcome]
@@ -48,6 +50,7 @@ class _Loaded(NamedTuple):
     loading: Loading
     point: ResumePoint | None
     describe: Describe
+    data: DataIdentity | None
 
 
 def train_experiment(
@@ -80,7 +83,7 @@ def train_experiment(
     needs = needs_of(session, config, control.observers)
     if control.resume_point is not None:
         warm_start = control.resume_point.warm_start or warm_start
-    warm = None if warm_start is None else resume.warm_start(session, warm_start, config.data.test_fraction > 0.0)
+    warm, source = (None, None) if warm_start is None else resume.warm_start(session, warm_start)
     with contextlib.ExitStack() as stack:
         layout, location = _lay_out(session, config)
         graph = stack.enter_context(graph_of(session, layout))
@@ -97,12 +100,33 @@ def train_experiment(
             "first_params": start if start.any() else warm,
             "data": None if point is None else point.data,
         }
+        knows_test_rows = _knows_test_rows(config, loaded, source)
+        point = None if point is None else dataclasses.replace(point, knows_test_rows=knows_test_rows)
+
+        def describe(found: Outcome) -> Outcome:
+            outcome = loaded.describe(dataclasses.replace(found, **facts))
+            if not knows_test_rows:
+                return outcome
+            honest = seen_test_rows.without_scores(outcome, 0 if loading.rows is None else sum(loading.rows.sizes))
+            if honest.knows_test_rows and outcome.test_score is not None:
+                resume.notify("the run has no test score, as its warm start may have been fitted to the test rows")
+            return honest
+
         return minimize_problem(
             session,
             RankInput(layout, local, start, loading, needs, graph),
             dataclasses.replace(control, resume_point=point),
-            lambda found: loaded.describe(dataclasses.replace(found, **facts)),
+            describe,
         )
+
+
+def _knows_test_rows(config: RunConfig, loaded: _Loaded, source: dict[str, Any] | None) -> bool:
+    """Return whether the first job of a run began at parameters that may have been fitted to its test rows."""
+    if loaded.point is not None and loaded.point.checkpoints:
+        return KNOWS_TEST_ROWS in loaded.point.checkpoints[0].document
+    if source is None or not (config.model.is_own or config.data.test_fraction):
+        return False
+    return seen_test_rows.may_know_test_rows(source, config, loaded.data)
 
 
 def check_data(session: Session, config: RunConfig, point: ResumePoint) -> None:
@@ -138,7 +162,7 @@ def _load(
     problem, loading, identity = build_model(session, layout, None if point is None else point.data)
     point = None if point is None else dataclasses.replace(point, data=identity)
     local = problem.local_objective(layout, session.rank)
-    return _Loaded(layout, local, problem.start, loading, point, problem.described)
+    return _Loaded(layout, local, problem.start, loading, point, problem.described, identity)
 
 
 def _load_rows(
@@ -159,7 +183,10 @@ def _load_rows(
             identity = readers.from_root(lambda: identity)
         point = dataclasses.replace(point, data=identity)
     start = (local.preparation or Preparation()).first_params(local.n_params)
-    return _Loaded(layout, local, start, loading, point, partial(dataclasses.replace, model=local.objective.settings))
+    if point is None and (rows := loading.rows) is not None and rows.readers.root and rows.source is not None:
+        identity = DataIdentity("", rows.source.n_samples, local.n_params)  # only the rank with the outcome needs it
+    describe = partial(dataclasses.replace, model=local.objective.settings)
+    return _Loaded(layout, local, start, loading, point, describe, identity)
 
 
 def graph_of(session: Session, layout: Layout) -> AbstractContextManager[MPI.Intracomm]:

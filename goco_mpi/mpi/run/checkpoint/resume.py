@@ -1,5 +1,6 @@
 """Find the state with which a run begins: a checkpoint, or the parameters of another run."""
 
+import contextlib
 import itertools
 import shlex
 import sys
@@ -53,6 +54,8 @@ class ResumePoint:
         Whether the checkpoints up to ``newest_id`` are of an earlier run, which this one replaces.
     warm_start : Path, optional
         The run directory, if its result has the only parameters that are left.
+    knows_test_rows : bool
+        Whether this job began at a warm start that may have been fitted to the test rows.
     """
 
     directory: Path
@@ -65,6 +68,7 @@ class ResumePoint:
     keeps_first_scaling: bool = False
     replaces: bool = False
     warm_start: Path | None = None
+    knows_test_rows: bool = False
 
     @property
     def metadata(self) -> dict[str, Any]:
@@ -93,6 +97,7 @@ class ResumePoint:
             data=self.data,
             claim=self.claim,
             keeps_first_scaling=self.keeps_first_scaling,
+            knows_test_rows=self.knows_test_rows,
         )
         files.protect(*self.checkpoints)
         return files
@@ -256,16 +261,14 @@ def print_beginning(out: Path, config: RunConfig, point: ResumePoint) -> None:
         notify(f"{str(out)!r} has no checkpoint: the run starts from the beginning")
 
 
-def warm_start(session: Session, source: Path, is_scored: bool = False) -> Array:
-    """Return the parameters that another run has reached, the same on every rank. Collective.
+def warm_start(session: Session, source: Path) -> tuple[Array, dict[str, Any]]:
+    """Return the parameters that another run has reached and their document, the same on every rank. Collective.
 
     Parameters
     ----------
     session : Session
     source : Path
         A run directory, or a directory with checkpoints.
-    is_scored : bool
-        Whether the new run has test rows.
 
     Raises
     ------
@@ -273,7 +276,7 @@ def warm_start(session: Session, source: Path, is_scored: bool = False) -> Array
         If the directory has no parameters; on every rank.
     """
 
-    def mean() -> Array:
+    def mean() -> tuple[Array, dict[str, Any]]:
         from goco_mpi.record.run_directory import read_result_params, read_run
 
         problem = (
@@ -283,19 +286,16 @@ def warm_start(session: Session, source: Path, is_scored: bool = False) -> Array
         if has_result := (source / "params.npy").exists():
             try:
                 params = read_result_params(source)
-                if is_scored and (source / "run.json").exists() and _has_seen_test_rows(read_run(source).run["result"]):
-                    notify(
-                        f"the model of {str(source)!r} was fitted to its test rows too. If they are those of this run, "
-                        "its test scores are too good until it has converged"
-                    )
-                return params
+                with contextlib.suppress(InputError):
+                    return params, read_run(source).run
+                return params, {}
             except InputError as error:
                 problem = str(error)
         for directory in (source, checkpoint_files.directory_of(source)):
             if (found := resumable.mean_params(directory)) is not None:
                 if has_result:
                     notify(f"{problem} The run begins at the checkpoint in {str(directory)!r}")
-                return found
+                return found, resumable.resumable_checkpoints(directory)[0].document
         raise InputError(problem)
 
     return session.from_root(mean)
@@ -306,7 +306,7 @@ def _has_seen_test_rows(result: dict[str, Any]) -> bool:
 
 
 def check_warm_start(ranks: Ranks, source: Path, params: Array, n_params: int, is_table: bool) -> None:
-    """Raise an `InputError` on every rank if the result of `warm_start` does not have the size of this run."""
+    """Raise an `InputError` on every rank if the parameters of `warm_start` do not have the size of this run."""
     if params.shape != (n_params,):
         keys = "model.kind, data.ignore, data.numbers and data.categories"
         of_tables = f" Name its model and the kinds of its columns in {keys}." if is_table else ""
