@@ -91,9 +91,6 @@ class _LinkedRegressor(LinearRegressor, ABC):
             outputs = np.where(weights > 0.0, outputs, constant)
         return float(1.0 - (weights @ loss.losses(outputs, targets)) / (weights @ loss.losses(constant, targets)))
 
-    def _loss_parameters(self) -> dict[str, Any]:
-        return {name: value for name, value in super()._loss_parameters().items() if name != "l1_ratio"}
-
     def _new_counterpart(self) -> Any:
         model = super()._new_counterpart()
         return model.fit(np.zeros((2, 1)), np.ones(2))  # only a fit gives it its link

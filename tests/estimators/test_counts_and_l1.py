@@ -7,7 +7,9 @@ import pytest
 from experiment_tables import plain_config
 from scipy.optimize import least_squares
 from sklearn import linear_model
+from sklearn.base import clone
 
+import goco_mpi
 from goco_mpi import load_model
 from goco_mpi.errors import InputError
 from goco_mpi.linear import objectives
@@ -56,3 +58,12 @@ def test_the_loss_of_the_manual_needs_only_its_entry(tmp_path, monkeypatch):
     monkeypatch.setitem(objectives._CLASSES, "gamma", names["SmoothHuber"])  # the schema has its names at import
     expected = least_squares(lambda w: X @ w[:-1] + w[-1] - Y, np.zeros(5), loss="soft_l1", ftol=1e-14, xtol=1e-14)
     np.testing.assert_allclose(trained(tmp_path, {"kind": "gamma"}).coef_, expected.x[:-1], atol=1e-4)
+
+
+@pytest.mark.parametrize("name", ["PoissonRegressor", "GammaRegressor", "TweedieRegressor"])
+def test_exported_model_keeps_its_l1_ratio(name):
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=(300, 6))
+    y = rng.gamma(5.0, np.exp(0.5 * x[:, 0]) / 5.0)
+    model = getattr(goco_mpi, name)(alpha=0.15, l1_ratio=1.0).fit(x, y)
+    assert clone(model.to_sklearn()).fit(x, y).coef_ == pytest.approx(model.coef_, abs=5e-3)
