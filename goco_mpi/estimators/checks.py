@@ -12,6 +12,7 @@ from sklearn.utils.multiclass import check_classification_targets
 from goco_mpi.compute import threads, vectors
 from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
+from goco_mpi.estimators.scaled_per_rank import SCALED_PER_RANK
 
 
 def check_positive(name: str, value: Any, or_zero: bool = False) -> None:
@@ -39,7 +40,8 @@ def check_switches(parameters: dict[str, Any]) -> None:
     """Raise an error for a switch such as the text ``"False"``, which would count as true."""
     of_models = "fit_intercept", "positive", "warm_start", "distributed", "standardize"
     for name in (*of_models, "whiten", "with_mean", "with_std", "weights_are_counts"):
-        if parameters.get(name) not in (None, False, True):
+        words = [SCALED_PER_RANK] if name == "distributed" else []
+        if parameters.get(name) not in (None, False, True, *words):
             raise ArgumentError(f"{name} must be True or False. Got {parameters[name]!r}.")
 
 

@@ -71,8 +71,8 @@ def ranks_of(model: Any) -> Ranks:
     """
     comm = model.comm
     is_whole_job = comm is None or (_is_communicator(comm) and comm == rank_process.loaded_mpi().COMM_WORLD)
-    if is_whole_job and not _has_other_ranks() and not rank_process.is_worker_process():
-        launcher.warn_of_torchrun()
+    if model.distributed and is_whole_job and not _has_other_ranks() and not rank_process.is_worker_process():
+        launcher.refuse_torchrun()
     if comm is SavedComm.SELF or (comm is not None and comm is not SavedComm.GROUP and _size(comm) == 1):
         return Ranks()
     place = rank_process.place_without_ranks(has_comm=_is_communicator(comm), needs_others=model.distributed)

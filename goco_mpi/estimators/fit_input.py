@@ -1,7 +1,6 @@
 """Turn the arguments of ``fit`` into the pieces of rows that a rank holds, in the same way for all estimators."""
 
 import re
-import warnings
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields, replace
 from functools import cache
@@ -30,6 +29,7 @@ from goco_mpi.estimators.comm_parameter import ranks_of
 from goco_mpi.estimators.fit_folds import FoldColumn
 from goco_mpi.estimators.row_offsets import NO_OFFSETS, Roles, RowOffsets, as_keys, named_roles, without_unexposed
 from goco_mpi.estimators.same_rows import check_pieces, check_same
+from goco_mpi.estimators.scaled_per_rank import SCALED_PER_RANK, check_traces, traces_of
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.mpi import launcher
@@ -210,7 +210,7 @@ def _of_arrays(
     announce_missing_kernels(ranks, rows.features.size * (ranks.size if is_divided else 1))
     if is_divided:
         _check_alike(ranks, facts, "other ones")
-        dtype, classes = _of_all_ranks(ranks, rows, classes)
+        dtype, classes = _of_all_ranks(ranks, rows, classes, model.distributed == SCALED_PER_RANK)
     if kind == "classes":
         model.classes_ = classes
 
@@ -387,28 +387,17 @@ def _check_alike(ranks: Ranks, facts: list[str], absent: str) -> None:
             )
 
 
-def _of_all_ranks(ranks: Ranks, rows: WeightedRows, classes: NDArray[Any]) -> tuple[np.dtype[Any], NDArray[Any]]:
+def _of_all_ranks(
+    ranks: Ranks, rows: WeightedRows, classes: NDArray[Any], allows_own_scales: bool
+) -> tuple[np.dtype[Any], NDArray[Any]]:
     """Return the type of the features and the classes of all ranks together."""
-    found = ranks.gather((rows.features.dtype, classes, _is_standardized(rows.features)) if rows.n_rows else None)
-    dtypes, labels, standardized = zip(*filter(None, found), strict=True)
+    own = None if allows_own_scales else traces_of(rows.features)
+    found = ranks.gather((rows.features.dtype, classes, own) if rows.n_rows else None)
+    dtypes, labels, traces = zip(*filter(None, found), strict=True)
     if len({isinstance(own[0], str) for own in labels if len(own)}) > 1:
         raise ArgumentError("y must have labels of one type. Got words on some ranks and numbers on others.")
-    if len(standardized) > 1 and all(standardized):
-        warnings.warn(
-            "X seems to be standardized on each rank alone, which gives a wrong model. Use "
-            "goco_mpi.StandardScaler(distributed=True).",
-            stacklevel=5,
-        )
+    check_traces(traces)
     return np.result_type(*dtypes), np.unique(np.concatenate(labels))
-
-
-def _is_standardized(features: Any) -> bool:
-    """Return whether the first column has exactly mean 0 and variance 1, and other values than -1 and 1."""
-    if sp.issparse(features) or abs(features[0, 0]) == 1.0:
-        return False
-    with np.errstate(all="ignore"):
-        ranks = vectors.total(lambda part: np.array([part, part**2], np.float64).sum(axis=1), features[:, 0])
-    return bool(np.abs(ranks / len(features) - [0.0, 1.0]).max() < 1e-6)
 
 
 def announce_missing_kernels(ranks: Ranks, n_entries: int) -> None:

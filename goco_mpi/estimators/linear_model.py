@@ -57,9 +57,10 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         Largest number of gradients on all rows. None is 1,000.
     warm_start : bool
         Whether to start from ``coef_`` and ``intercept_``.
-    distributed : bool
+    distributed : bool or 'scaled_per_rank'
         Whether each rank calls ``fit`` with rows of its own, or with none. By default all must have the same rows.
         Scale such rows with `goco_mpi.StandardScaler`, as scikit-learn's only sees those of one rank.
+        Features that each rank has scaled alone are refused, unless this is 'scaled_per_rank'.
     comm : MPI.Intracomm, optional
         The ranks that fit this model together. Default: all ranks of the job. ``MPI.COMM_SELF``: this rank alone.
     out : path, optional
@@ -97,7 +98,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
     tol: float = TOLERANCE
     max_iter: int | None = MAX_ITERATIONS
     warm_start: bool = False
-    distributed: bool = False
+    distributed: bool | str = False
     comm: Any = None
     out: str | Path | None = None
     verbose: int = 0

@@ -41,7 +41,7 @@ class PCA(WithComm, sklearn.decomposition.PCA):  # type: ignore[misc]
         Default: as many as the data have. A number below 1 is the part of the variance that they explain.
     whiten : bool
         Whether to scale the components to a variance of 1.
-    distributed : bool
+    distributed : bool or 'scaled_per_rank'
         Whether each rank calls `fit` with rows of its own, or with none. By default all must have the same rows.
     comm : MPI.Intracomm, optional
         The ranks that fit this model together. Default: all ranks of the job. ``MPI.COMM_SELF``: this rank alone.
@@ -63,7 +63,7 @@ class PCA(WithComm, sklearn.decomposition.PCA):  # type: ignore[misc]
     n_components: float | str | None = None
     _: KW_ONLY
     whiten: bool = False
-    distributed: bool = False
+    distributed: bool | str = False
     comm: Any = None
     copy: bool = True
     svd_solver: str = "auto"

@@ -28,7 +28,7 @@ class StandardScaler(WithComm, sklearn.preprocessing.StandardScaler):  # type: i
     Parameters
     ----------
     copy, with_mean, with_std : bool
-    distributed : bool
+    distributed : bool or 'scaled_per_rank'
         Whether each rank calls ``fit`` with rows of its own, or with none. By default all must have the same rows.
     comm : MPI.Intracomm, optional
         The ranks that fit this model together. Default: all ranks of the job. ``MPI.COMM_SELF``: this rank alone.
@@ -42,7 +42,7 @@ class StandardScaler(WithComm, sklearn.preprocessing.StandardScaler):  # type: i
     copy: bool = True
     with_mean: bool = True
     with_std: bool = True
-    distributed: bool = False
+    distributed: bool | str = False
     comm: Any = None
 
     def __sklearn_tags__(self) -> Any:

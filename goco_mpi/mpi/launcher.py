@@ -4,7 +4,6 @@ This module imports neither numpy nor mpi4py, as BLAS reads its number of thread
 """
 
 import contextlib
-import functools
 import os
 import re
 import sys
@@ -13,6 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from goco_mpi.compute import threads
+from goco_mpi.errors import InputError
 from goco_mpi.mpi import rank_process
 from goco_mpi.mpi.cores import RANKS_PER_NODE
 from goco_mpi.mpi.cores import node_cores as node_cores
@@ -162,16 +162,14 @@ def offers_only_pmix(environment: Mapping[str, str] = os.environ) -> bool:
     return "PMIX_NAMESPACE" in environment and "PMI_SIZE" not in environment
 
 
-@functools.cache
-def warn_of_torchrun() -> None:
-    """Print once per node that the processes of another launcher do not train together. The job has one MPI rank."""
+def refuse_torchrun() -> None:
+    """Raise an `InputError` if another launcher has started several processes. The job has one MPI rank."""
     n_processes = _leading_int(os.environ.get("WORLD_SIZE", ""), 1)
-    if n_processes > 1 and os.environ.get("LOCAL_RANK", "0") == "0" and not rank_process.is_child():
-        print(
-            f"goco: WORLD_SIZE is {n_processes}, as under torchrun, but MPI has one rank. Each process trains alone, "
-            f"and may overwrite the files of the others. To train together, start with mpiexec -n {n_processes}.",
-            file=sys.stderr,
-            flush=True,
+    if n_processes > 1 and not rank_process.is_child():
+        raise InputError(
+            f"WORLD_SIZE is {n_processes}, as under torchrun, but MPI has one rank, so each process would work alone. "
+            f"Start the program with mpiexec -n {n_processes}. For separate processes, pass comm=MPI.COMM_SELF or "
+            "unset WORLD_SIZE."
         )
 
 

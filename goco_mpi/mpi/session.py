@@ -84,8 +84,8 @@ class Session(Ranks):
         rank_process.check_ranks_can_meet(parent, is_default=comm is None)
         if comm is None and check_size:
             check_job_size(parent.Get_size(), expected_ranks)
-        if parent == MPI.COMM_WORLD and world_size() == 1:
-            launcher.warn_of_torchrun()
+        if check_size and parent == MPI.COMM_WORLD and world_size() == 1:
+            launcher.refuse_torchrun()
         exit_hooks.register()
         if absent and (needed := absent.intersection(job_ranks_of(parent))):
             last_meeting.fail(exclusion_error(hosts_of(needed)))

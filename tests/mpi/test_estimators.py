@@ -174,8 +174,6 @@ def test_columns_in_another_order_are_refused(session, monkeypatch, name):
 def test_a_pipeline_scales_sorted_rows_over_all_ranks(session):
     x, y = load_iris(return_X_y=True, as_frame=True)
     own = np.array_split(np.arange(150), session.size)[session.rank]
-    with pytest.warns(UserWarning, match="standardized on each rank alone"):
-        make_pipeline(ORIGINALS["StandardScaler"](), Ridge(distributed=True)).fit(x.iloc[own], y[own])
     own = np.array_split(np.arange(150), session.size - 1)[session.rank - 1] if session.rank else own[:0]
     names = "StandardScaler", "PCA", "Ridge"
     found = make_pipeline(*(getattr(goco_mpi, name)(distributed=True) for name in names)).set_output(transform="pandas")
