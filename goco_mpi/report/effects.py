@@ -226,13 +226,15 @@ class _Table:
         return is_number and self._names[feature] not in self._changes.base_bins
 
     def _change(self, feature: int) -> tuple[float, int, int]:
-        """Return the change of the output that changes most, and that output. A class is compared with another one."""
+        """Return the change of the output that changes most, and that output.
+
+        Of classes, the two that differ most are compared: always the later one with the earlier one.
+        """
         numbers = self._changes.table[feature]
         output = int(np.abs(numbers).argmax())
         if not self._has_classes:
             return numbers[output], output, output
-        farthest = np.argsort(-np.abs(numbers - numbers[output]), kind="stable")
-        other = int(farthest[farthest != output][0])
+        other, output = sorted(np.argsort(numbers, kind="stable")[[0, -1]].tolist())
         return numbers[output] - numbers[other], output, other
 
     def _classes(self, *places: int) -> str:

@@ -114,6 +114,12 @@ def test_odds_ratio_of_several_classes_names_two_of_them(report):
     assert all(" 8 r : p " in text for text in report())
 
 
+def test_pair_of_classes_has_one_order(report):
+    frame = counted(a=[10, 10, 10], b=[24, 4, 3])
+    LogisticRegression(C=np.inf, tol=1e-9, out="out").fit(pd.DataFrame({"is_b": 1.0 * (frame.city == "b")}), frame.y)
+    assert all(" 0.125 r : p " in text for text in report())
+
+
 def test_table_shows_the_effects_by_which_it_is_sorted(report):
     x = np.random.default_rng(0).normal(size=(80, 30))
     effects, units = np.arange(1, 31) * (-1) ** np.arange(30), np.logspace(0, 3, 30)
