@@ -68,6 +68,8 @@ class CustomObjective(LocalObjective):
         By `gradient_blocks` if the gradient does not have the shape of x, and by `loss` if the loss is not a number.
     """
 
+    has_whole_shards = True
+
     def __init__(
         self, objective: ShardObjective, n_params: int, shards: Sequence[Any], weights: Array, owned: Array
     ) -> None:

@@ -1,5 +1,6 @@
 """Compute a rank's gradients block by block, and decide which part of a late gradient the local step uses."""
 
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import astuple, dataclass, field
 from itertools import chain
@@ -139,10 +140,12 @@ class GradientWork:
         self._vector[:] = 0.0
         for n_done, shard in enumerate(self._order, 1):
             blocks = self._drawn.gradient_blocks(self._params, self._spare, shard)
+            if self._local.has_whole_shards:  # a deadline in the pause after its block would drop a computed shard
+                deque(blocks, maxlen=0)
             yield from self._lasting(blocks, n_done / self._local.n_shards)
             self._vector += self._spare
             self._finished.append(shard)
-            if not self._local.has_small_blocks:
+            if self._local.has_whole_shards or not self._local.has_small_blocks:
                 yield
         yield from self._fill_time(1.0)
 
