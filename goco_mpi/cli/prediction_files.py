@@ -17,9 +17,8 @@ from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.tables.arrays import of_numpy, texts, where
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.record.output_file import FileKind
+from goco_mpi.record.spreadsheet_text import FORMULA
 
-_FORMULA = re.compile(r"(?!\s*[-+][0-9.]*([0-9][eE][-+]?[0-9]+)?\Z)(\s*[-+=@]|[\t\r])")
-"""The beginning of text that a spreadsheet evaluates. A number with a sign is no formula."""
 _MONTH = r"jan|feb|m[aä]r|apr|ma[iy]|jun|jul|aug|sep|o[ck]t|nov|de[cz]"
 _CONVERTED = re.compile(
     rf"(?is)[\W\d].*|true|false|n/?a|nan|none|null|inf(inity)?|({_MONTH})[a-z]*[-/., ]*\d[-/.,: \d]*"
@@ -60,7 +59,7 @@ class Output:
         self._option, self._content = (
             ("--coefficients", "coefficients") if of_coefficients else ("--out", "predictions")
         )
-        self._needs_mark = _CONVERTED.fullmatch if of_coefficients else _FORMULA.match
+        self._needs_mark = _CONVERTED.fullmatch if of_coefficients else FORMULA.match
         self._may_change = "^" if of_coefficients else rf"^[^\pL\pN]|^$|{_SPECIAL.pattern}"
         self.is_parquet = path is not None and path.suffix.lower() == ".parquet"
         self._has_own_columns = _are_of_coefficients if of_coefficients else self._are_of_predictions

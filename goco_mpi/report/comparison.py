@@ -14,6 +14,7 @@ from goco_mpi.config.compatibility import with_ranks
 from goco_mpi.config.readable_config import readable_config
 from goco_mpi.errors import InputError, shell_word
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run
+from goco_mpi.record.spreadsheet_text import unmarked
 from goco_mpi.report.curves import History, cost_to, is_upper_bound, measure, progress_of, relative
 from goco_mpi.report.scaling import drop_derived_keys, keys_of_all_seeds, slowness_of
 from goco_mpi.report.scaling_notes import is_padded
@@ -175,6 +176,7 @@ def _read_sweep(path: Path) -> list[Variant]:
     own = ("member", "variant", "run", "status", "reason", *OWN_COLUMNS, *HISTORY)
     if not rows or not {*own} <= {*rows[0]} or any(None in row.values() for row in rows):
         raise InputError(f"{str(path)!r} is not the table of a sweep, or damaged. {collect_advice(path.parent)}")
+    rows = [{key: unmarked(str(cell)) for key, cell in row.items()} for row in rows]
     keys = [key for key in rows[0] if key not in own or key == "ranks"]
     varying = [key for key in keys if len({row[key] for row in rows}) > 1]
     members: dict[tuple[str, str], list[dict[str, str]]] = {}

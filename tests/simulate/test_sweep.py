@@ -17,6 +17,7 @@ from goco_mpi.cli.main import main
 from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.record.run_directory import HISTORY, read_run, write_run
+from goco_mpi.report.comparison import _read_sweep
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.sweeps.sweep_file import Sweep, read_sweep
 from goco_mpi.simulate.sweeps.sweep_runner import run_sweep
@@ -66,6 +67,12 @@ def members(out: Path, status: str) -> list[tuple[str, str]]:
 
 
 ALL = [("coded", "3"), ("coded", "4"), ("uncoded", "3"), ("uncoded", "4")]
+
+
+def test_variant_like_a_formula_is_marked_as_text(tmp_path):
+    run(sweep_of(tmp_path, SMALL.replace('name = "coded"', 'name = "+coded"')), tmp_path / "out")
+    assert {row["variant"] for row in table(tmp_path / "out")} == {"'+coded", "uncoded"}
+    assert [variant.name for variant in _read_sweep(tmp_path / "out" / "results.csv")] == ["+coded", "uncoded"]
 
 
 def test_the_checksum_has_no_default_and_never_changes(tmp_path, monkeypatch):

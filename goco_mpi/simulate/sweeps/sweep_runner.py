@@ -35,6 +35,7 @@ from goco_mpi.record.output_file import FileKind
 from goco_mpi.record.own_files import check_writable
 from goco_mpi.record.problems import find_problem
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run, write_run
+from goco_mpi.record.spreadsheet_text import marked
 from goco_mpi.simulate.checkpoint.delayed_signals import GRACE_S
 from goco_mpi.simulate.checkpoint.resume import SimulationJob, checkpoints_to_resume
 from goco_mpi.simulate.checkpoint.simulation_checkpoints import DirectoryCheckpoints
@@ -410,7 +411,9 @@ def _write_table(path: Path, rows: Sequence[dict[str, Any]]) -> None:
     text = io.StringIO(newline="")
     writer = csv.DictWriter(text, fieldnames=list(rows[0]))
     writer.writeheader()
-    writer.writerows(rows)
+    writer.writerows(
+        {key: marked(cell) if isinstance(cell, str) else cell for key, cell in row.items()} for row in rows
+    )
     try:
         with _TABLE.opened(path) as file:
             file.write(text.getvalue().encode())
