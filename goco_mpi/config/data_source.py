@@ -2,6 +2,7 @@
 
 import glob
 import os
+from pathlib import Path
 
 from goco_mpi.errors import InputError
 
@@ -13,6 +14,9 @@ NO_PATHS = ("", *BUILT_IN)
 """Values of ``data.source`` that are not paths. A model of the user has the empty one."""
 NO_TARGET = "\0"
 """Stands in ``data.target`` when an estimator reads only features."""
+_OF_DATA = ("*.csv*", "*.tsv*", "*.parq*", "*.pq", "*.*svm*", "part*", "*=*", "manifest.json")
+_OF_OUTPUTS = ("run.json", "fit.json", "results.csv", "checkpoints", "*/run.json")
+"""Names in a directory of data, and in one that a run, a fit or a sweep has written."""
 
 
 def check_source(source: str) -> None:
@@ -21,6 +25,19 @@ def check_source(source: str) -> None:
         raise InputError(
             'data.source is missing. Name your data, as in data = { source = "customers.csv", target = "left" }, or '
             'example data such as "digits".'
+        )
+
+
+def check_not_hidden(source: str, directory: Path) -> None:
+    """Raise an `InputError` if the name of built-in data is also that of the user's data in a directory."""
+    if source not in BUILT_IN:
+        return
+    path = directory / source
+    is_output = any(any(path.glob(name)) for name in _OF_OUTPUTS)
+    if path.is_file() or (not is_output and any(any(path.glob(name)) for name in _OF_DATA)):
+        raise InputError(
+            f"data.source = {source!r} names both built-in data and {str(path.absolute())!r}. For your data, write "
+            f"'./{source}'. For the built-in data, rename yours."
         )
 
 

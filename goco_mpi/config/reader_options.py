@@ -51,3 +51,13 @@ class ReaderOption(enum.StrEnum):
     """A wide table is never kept as `CategoricalRows`, which have another checksum."""
     ONE_SPAN = enum.auto()
     """Test rows and ``iid`` shards are drawn from all rows at once, and their weights are added in one sum."""
+    ROW_NUMBERS = enum.auto()
+    """Whole numbers only identify the rows under a name such as ``id``."""
+    CODES_AS_NUMBERS = enum.auto()
+    """Whole numbers under a name such as ``store_id`` are quantities."""
+    TOTALS_AS_ROWS = enum.auto()
+    """As ``data.skip_totals = false``."""
+    FEWER_FORMS = enum.auto()
+    """Dates such as ``Jun 21 2021`` and amounts such as ``USD 6`` are words, and a dash in a target is always a gap."""
+    UNCHECKED_NAMES = enum.auto()
+    """``data.source`` may be a table with versions, or hide a directory. ``data.n_categories`` may have any names."""

@@ -13,14 +13,14 @@ import re
 import reprlib
 import sys
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
 import msgspec
 
 from goco_mpi.config.compatibility import follows_nodes, has_effect, resolve, with_age_limit
-from goco_mpi.config.data_source import NO_PATHS, matches, split_source
+from goco_mpi.config.data_source import NO_PATHS, check_not_hidden, matches, split_source
 from goco_mpi.config.default_method import EXACT, default_method
 from goco_mpi.config.given_weights import with_rate_of_schedule
 from goco_mpi.config.keys import RECORDED_KEYS, Key, allowed, keys_of, value_of
@@ -74,8 +74,9 @@ def read_config(path: str | Path, overrides: Sequence[str] = (), quiet: bool = F
     raw = read_toml(path, "experiment")
     if not raw and not overrides:  # perhaps goco init has failed
         raise InputError(f"The experiment file {str(path)!r} has no keys. goco init DATA writes one for your data.")
-    dropped = change_keys(raw, dict(map(parse_override, overrides)), "--set ") if overrides else []
-    resolve_paths(raw, path.parent)
+    settings = dict(map(parse_override, overrides))
+    dropped = change_keys(raw, settings, "--set ") if overrides else []
+    resolve_paths(raw, path.parent, settings)
     config = with_checksum(parse_config(raw))
     if not quiet:
         notify_of_old_keys(raw)
@@ -305,10 +306,15 @@ def put(raw: dict[str, Any], key: str, value: Any, where: str) -> None:
     raw[last] = value
 
 
-def resolve_paths(raw: dict[str, Any], base: Path) -> None:
-    """Look for relative paths in the current directory, then in that of the experiment file.
+def resolve_paths(raw: dict[str, Any], base: Path, of_command: Container[str] = ()) -> None:
+    """Look for relative paths in the current directory, and in that of the experiment file.
 
-    The file of a model is looked for in the other order, as many directories have one of the same name.
+    If both have the path, the keys ``of_command`` mean the first, and the file of a model is the second.
+
+    Raises
+    ------
+    InputError
+        If another key names different files in the two directories.
     """
     if has_own_model(raw):
         file, _, function = raw["model"]["kind"].rpartition(":")
@@ -317,11 +323,22 @@ def resolve_paths(raw: dict[str, Any], base: Path) -> None:
     for section, key in (("data", "source"), ("data", "target"), ("simulate", "trace"), ("topology", "matrix")):
         table = raw.get(section)
         value = table.get(key) if isinstance(table, dict) else None
+        is_of_file = f"{section}.{key}" not in of_command
+        if key == "source" and isinstance(value, str) and is_of_file and base.resolve() != Path.cwd():
+            check_not_hidden(value, base)
         if not isinstance(value, str) or value in NO_PATHS or (key == "target" and not value.endswith(".npy")):
             continue
         path, name = split_source(value) if key == "source" else (value, None)
         # os.path: a name that is too long for a file is no error here.
-        here, there = (os.path.exists(one) or matches(one) for one in (path, str(base / path)))  # noqa: PTH110
+        here, there = (
+            {os.path.realpath(found) for found in ([one] if os.path.exists(one) else matches(one))}  # noqa: PTH110
+            for one in (path, str(base / path))
+        )
+        if here and there and here != there and is_of_file:
+            raise InputError(
+                f"{section}.{key} = {value!r} names both {str(Path(path).absolute())!r} and "
+                f"{str((base / path).absolute())!r}. Write the one that you mean."
+            )
         if there and not here:
             raw[section][key] = str(base / path) + ("" if name is None else f":{name}")
 

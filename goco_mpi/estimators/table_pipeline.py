@@ -151,7 +151,8 @@ def _to_numbers(column: Column, encoding: Encoding) -> Steps:
     elif column.kind == "boolean":
         steps = [*_cleaned(marks), *_on_text("lower"), methodcaller("replace", {"true": "1", "false": "0", "": None})]
     else:
-        plain = replacements(column.sign) | {cells.THOUSANDS[encoding.decimal]: "", ",": "."} if column.sign else {}
+        of_digits = {cells.THOUSANDS[encoding.decimal]: "", ",": "."}
+        plain = {r"^\s+|\s+$": ""} | replacements(column.sign) | of_digits if column.sign else {}
         steps = [gaps, *(methodcaller("replace", *one, regex=True) for one in plain.items()), pd.to_numeric]
         if further:
             steps.append(methodcaller("mask", methodcaller("isin", marked_numbers(further, encoding.decimal).tolist())))

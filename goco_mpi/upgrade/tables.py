@@ -4,8 +4,8 @@ Rules 0 and 1 are those of 0.1.0, 2 of 0.2.0, 5 of 0.3.0 and 0.4.0, 6 of 0.5.0, 
 
 Examples
 --------
->>> with_reader_options({"data": {"source": "t.csv", "table_rules": 5}})
-{'data': {'source': 't.csv', 'reader_options': ['raw_edges', 'unchecked_quotes']}}
+>>> with_reader_options({"data": {"source": "t.csv", "table_rules": 5}})["data"]["reader_options"][:3]
+['raw_edges', 'unchecked_quotes', 'row_numbers']
 >>> without_rules({"data": {"table_rules": 6}})
 {'data': {'quotes': 'unchecked'}}
 """
@@ -24,6 +24,7 @@ _OPTIONS_UP_TO = {
     3: ("no_backslashes", "stored_values"),
     5: ("raw_edges",),
     6: ("unchecked_quotes",),
+    7: ("row_numbers", "codes_as_numbers", "totals_as_rows", "fewer_forms", "unchecked_names"),
 }
 """The values of `goco_mpi.config.reader_options.ReaderOption`, by the last rules that need them."""
 _BLOCKS_UP_TO = {"parquet": 4, "csv": 5}

@@ -1,6 +1,5 @@
 """``goco init`` and a run name the cause of a poor model, in words that can be used as they are."""
 
-import tomllib
 from pathlib import Path
 
 import numpy as np
@@ -25,11 +24,13 @@ def goco(tmp_path, monkeypatch, capsys):
     return call
 
 
-def test_codes_that_are_read_as_numbers_get_a_line_to_paste(goco):
+def test_init_lists_codes_among_the_categories(goco):
     k = np.arange(300)
     pd.DataFrame({"userId": k % 20, "movieId": k % 31, "hall": k % 3, "y": np.sin(k)}).to_csv("t.csv", index=False)
-    line = goco("init t.csv --target y --set data.categories=['hall']").partition("[data]: ")[2].splitlines()[0]
-    assert tomllib.loads(line) == {"categories": ["hall", "userId", "movieId"]}
+    text = goco("init t.csv --target y")
+    assert "'userId' has the name of a code" in text
+    text = Path("e.toml").read_text()
+    assert "userId (20), movieId (31)" in text and "# Numbers: hall" in text
 
 
 @pytest.mark.parametrize("n_titles", [5, 200])

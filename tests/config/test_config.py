@@ -326,10 +326,6 @@ def test_a_data_path_is_looked_up_beside_the_experiment_file(tmp_path, monkeypat
     monkeypatch.chdir(elsewhere)
     data = read_config(path).data
     assert (data.source, data.target) == (str(home / "sub/data.npy"), str(home / "sub/targets.npy"))
-    # The current directory comes first.
-    (elsewhere / "sub").mkdir()
-    (elsewhere / "sub" / "data.npy").touch()
-    assert read_config(path).data.source == "sub/data.npy"
 
 
 @pytest.mark.parametrize("name", NO_PATHS)

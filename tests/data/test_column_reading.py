@@ -173,15 +173,14 @@ def test_hashed_codes_get_their_zeros_back_or_are_refused():
 
 
 @pytest.mark.medium
-def test_identifiers_follow_from_all_rows(goco, monkeypatch, capsys):  # noqa: F811
+def test_identifiers_follow_from_all_rows(goco, monkeypatch):  # noqa: F811
     monkeypatch.setattr(block_files, "UNSAMPLED_BYTES", 0)
     monkeypatch.setattr(evidence, "MAX_WORDS", 1024)
     rows = np.arange(1500)
-    frame = pd.DataFrame({"sku": [f"p{n % 750}" for n in rows], "shop_id": rows % 750, "serial": 3 * rows + 7})
+    frame = pd.DataFrame({"sku": [f"p{n % 750}" for n in rows], "shop_id": rows % 750, "serial": 30 * rows + 7})
     frame.assign(ticket=[f"t{max(n, 20)}" for n in rows], y=rows / 7).to_csv("t.csv", index=False)
     assert tomllib.loads(goco("init t.csv"))["data"]["ignore"] == ["ticket"]
     assert Ridge().fit("t.csv", "y").feature_names_in_.tolist() == ["sku", "shop_id", "serial"]
-    assert "'serial' is used as a feature" in capsys.readouterr().err
     monkeypatch.setattr(tables, "EXAMINED_BYTES", 0)
     assert "sku" not in tomllib.loads(goco("init t.csv"))["data"].get("ignore", ())
 

@@ -68,7 +68,7 @@ def test_a_named_column_has_the_hashes_of_scikit_learn_and_no_dictionary(monkeyp
 
     kept, words = set(), [f"w{number % 9}" for number in NUMBERS]
     monkeypatch.setattr(Vocabulary, "add", add)
-    rows, _ = features(write(words), n_categories=MANY | {"absent": 999, "y": 999, "shop": 256})
+    rows, _ = features(write(words), n_categories=MANY | {"y": 999, "shop": 256})
     assert rows[:, :256].argmax(axis=1).tolist() == [abs(murmurhash3_32(word)) % 256 for word in words]
     assert "a" in kept and "w0" not in kept
 

@@ -181,7 +181,7 @@ def by_name(time):
     return f"{time.astimezone(BERLIN):%Y-%m-%d %H:%M:%S %Z}"
 
 
-STRICT = {"reader_options": (ReaderOption.STRICT_FORMS,)}
+STRICT = {"reader_options": (ReaderOption.STRICT_FORMS, ReaderOption.FEWER_FORMS)}
 MIXED_TIMES = {
     "late rows lack seconds": lambda k, time: f"{time:%m/%d/%Y %H:%M}" + ":00" * (k < 2700),
     "one late row has seconds": lambda k, time: f"{time:%d.%m.%Y %H:%M}" + ":00.000" * (k == 2990),
@@ -227,7 +227,7 @@ def test_a_time_that_does_not_exist_is_refused():
 
 
 def test_a_column_that_is_left_out_gets_its_true_reason(goco, capsys):
-    table = pd.DataFrame({"when": [f"{time:%a %b %d %H:%M:%S %Y}" for time in times()], "order_id": range(N_ROWS)})
+    table = pd.DataFrame({"when": [f"{time:%b %d, %Y at %H:%M:%S}" for time in times()], "order_id": range(N_ROWS)})
     table = table.assign(note=[f"note {k}" for k in range(N_ROWS)], size=table.order_id % 9, y=table.order_id % 50)
     table[table.order_id % 10 > 0].to_csv("t.csv", index=False)
     notices = {line.split("'")[1]: line for line in goco("init", "t.csv", "--target", "y")[1].splitlines()[:3]}

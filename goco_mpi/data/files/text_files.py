@@ -165,6 +165,16 @@ class TextFiles(BlockFiles):
         """See `BlockFiles`."""
         return PARSING_COPIES * min(n_threads * self.large_block_bytes, self._starts[-1])
 
+    def footer_bytes(self, file: int, end: bytes, is_whole: bool) -> int:
+        """Return how many bytes at the ``end`` of a file are no rows. ``is_whole`` says that it has all rows."""
+        return 0
+
+    def _without_footer(self, file: int, text: bytes, before: bytes = b"") -> bytes:
+        """Return the rows in the last text of a file, given up to `WINDOW_BYTES` of the rows before it."""
+        end = before + text[-WINDOW_BYTES - 1 :]
+        n_bytes = self.footer_bytes(file, end[-WINDOW_BYTES:], len(end) <= WINDOW_BYTES)
+        return text[: max(0, len(text) - n_bytes)]
+
     def _contradicts(self, text: bytes) -> bool:
         """Return whether some lines show that ``backslashes`` is wrong."""
         return self.checks_backslashes and are_escapes(text, self.separators, self.backslashes) != self.backslashes
@@ -193,8 +203,10 @@ class TextFiles(BlockFiles):
     def _read(self, block: Block, first: int) -> bytes:
         with self.opened(block.file) as opened:
             start, stop = (self._cut(opened, first, number) for number in (block.number, block.number + 1))
-            opened.seek(start)
-            text = self._ordinary(opened.read(max(0, stop - start)))
+            is_last = start < stop == opened.size
+            earlier = opened.seek(min(start, max(first, stop - WINDOW_BYTES - 1)) if is_last else start)
+            before, text = opened.read(start - earlier), opened.read(max(0, stop - start))
+            text = self._ordinary(self._without_footer(block.file, text, before) if is_last else text)
         if stop < start or within_quotes(text, 0, len(text), self.separators):
             raise WrongCutError
         return text
@@ -228,7 +240,7 @@ class TextFiles(BlockFiles):
         return own.newest
 
     def _blocks(self, file: int) -> Generator[tuple[Block, int, bytes]]:
-        parts, skip, number, begun = list[bytes](), self.first_row(file), 0, 0
+        parts, skip, number, begun, before = list[bytes](), self.first_row(file), 0, 0, b""
         for position, chunk in self._chunks(file, max(8, self.block_bytes // CHUNKS_PER_BLOCK)):
             parts.append(chunk[skip:])
             skip = max(0, skip - len(chunk))
@@ -241,6 +253,7 @@ class TextFiles(BlockFiles):
                 if self._contradicts(lines):  # the reader of this block raises the error
                     return
                 number, begun = number + 1, position
+                before = (before + lines[-WINDOW_BYTES:])[-WINDOW_BYTES:]
             parts = [text]
             if len(text) > self.block_bytes + MAX_LINE_BYTES:
                 break
@@ -256,7 +269,7 @@ class TextFiles(BlockFiles):
                 + BACKSLASH_ADVICE * (b'\\"' in text)
             )
         if text:
-            yield Block(file, number), begun, text
+            yield Block(file, number), begun, self._without_footer(file, text, before)
 
     def _chunks(self, file: int, size: int) -> Iterator[tuple[int, bytes]]:
         with self.opened(file) as opened:

@@ -7,6 +7,7 @@ import zlib
 from collections.abc import Iterator
 
 from goco_mpi.data.input_file import InputFile, as_input_error
+from goco_mpi.errors import InputError
 
 _COMPRESSIONS = {
     rb"\x1f\x8b": "gzip",
@@ -29,6 +30,14 @@ Chunks = Iterator[tuple[int, bytes]]
 def is_packed(start: bytes) -> bool:
     """Return whether a file with these first 8 bytes differs from its text."""
     return _recognise(start, _COMPRESSIONS | _WIDE_ENCODINGS) is not None
+
+
+def check_unpacked(path: str, start: bytes) -> None:
+    """Raise an `InputError` if a file with this beginning is a zip archive or a workbook."""
+    if re.match(rb"PK\x03\x04|\xd0\xcf\x11\xe0", start):
+        raise InputError(
+            f"data.source {path!r} is not a CSV file: it is a zip archive or a workbook. Unpack it, or save it as CSV."
+        )
 
 
 def text_chunks(file: InputFile, size: int) -> Chunks:

@@ -7,10 +7,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from goco_mpi.config.data_keys import TABLE_KEYS, UNCHECKED, WITHOUT_LOOK, DataConfig
-from goco_mpi.config.data_source import BUILT_IN, NO_PATHS, NO_TARGET, check_source, split_source
+from goco_mpi.config.data_source import BUILT_IN, NO_PATHS, NO_TARGET, check_not_hidden, check_source, split_source
+from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.store_manifest import MANIFEST, is_store
 from goco_mpi.data.files.listing import DataFile, list_files, suffix_of
 from goco_mpi.data.files.text_files import TextFiles
+from goco_mpi.data.files.unpacking import check_unpacked
+from goco_mpi.data.files.versioned_tables import check_current
 from goco_mpi.errors import InputError
 from goco_mpi.record.atomic_files import COMPANIONS
 
@@ -35,8 +38,10 @@ SUFFIXES = {
     ".tsv": "csv",
 }
 
-MAGIC = {b"\x89HDF": "hdf5", b"\x93NUMPY": "npy", b"PK\x03\x04": "npz", b"PAR1": "parquet"}
+MAGIC = {b"\x89HDF": "hdf5", b"\x93NUMPY": "npy", b"PAR1": "parquet"}
 """The first bytes of files in a format."""
+_ZIP_OF_ARRAYS = rb"PK\x03\x04.{26}[^\0]+\.npy"
+"""The beginning of a zip archive, up to the name of its first member."""
 WITH_TARGET = ("npy", "hdf5", "parquet", "csv")
 """Formats for which ``data.target`` names the targets."""
 TABLES = ("parquet", "csv")
@@ -56,6 +61,10 @@ def find_files(config: DataConfig) -> tuple[str, list[DataFile]]:
     """
     check_source(source := config.source)
     kind, files = (source, []) if source in NO_PATHS else (STORE, []) if is_store(source) else _listed(source)
+    if ReaderOption.UNCHECKED_NAMES not in config.reader_options:
+        check_not_hidden(source, Path())
+        if kind == "parquet" and files[0].path != source and not config.all_versions:
+            check_current(source, files)
     for key in (*TABLE_KEYS, *["target"] * (bool(files) and config.target != NO_TARGET)):
         formats = WITH_TARGET if key == "target" else TABLES
         if kind == STORE and key in ("groups", "time"):  # the store has fixed them
@@ -116,6 +125,9 @@ def _data_files(source: str, files: list[DataFile]) -> list[DataFile]:
 def _format_of_content(file: DataFile) -> str:
     """Return the format of a file with an unknown suffix, by its first lines."""
     start = TextFiles([file]).beginning(0, 1 << 16)
+    if re.match(_ZIP_OF_ARRAYS, start, re.DOTALL):
+        return "npz"
+    check_unpacked(file.path, start)
     for magic, kind in MAGIC.items():
         if start.startswith(magic):
             return kind

@@ -6,12 +6,34 @@ from typing import Any
 import pyarrow.compute as pc
 
 from goco_mpi.data.tables.arrays import to_numpy
-from goco_mpi.data.tables.cells import matching
+from goco_mpi.data.tables.cells import has_character, matching
 
 PERCENT = "%"
+BRACKETS = "()"
+"""Stands for the sign of plain numbers among which the negative ones are in brackets."""
+DASHES = "-\N{EN DASH}\N{EM DASH}"
+CURRENCIES = (
+    "USD",
+    "EUR",
+    "GBP",
+    "CHF",
+    "JPY",
+    "CNY",
+    "INR",
+    "CAD",
+    "AUD",
+    "NZD",
+    "SEK",
+    "NOK",
+    "DKK",
+    "PLN",
+    "BRL",
+    "MXN",
+)
+_CURRENCY = "|".join(CURRENCIES)
 _SPACE = "[ \N{NO-BREAK SPACE}\N{NARROW NO-BREAK SPACE}]?"
 _MINUS = "[-+\N{MINUS SIGN}]?"
-_SIGN = r"%|[A-Z]{0,3}\p{Sc}"
+_SIGN = rf"%|[A-Z]{{0,3}}\p{{Sc}}|{_CURRENCY}"
 _DIGITS = r"[.,]?\d[^\pL\p{Sc}%]*?"
 
 
@@ -25,20 +47,30 @@ def sign_of(words: Any) -> str:
     ('$', '%', '')
     """
     pattern = rf"^\(?{_MINUS}(?P<before>{_SIGN})?{_SPACE}\(?{_MINUS}{_DIGITS}{_SPACE}(?P<after>{_SIGN})?\)?$"
-    if not len(words) or matching(words, r"[^-+\d.,A-Za-z _/:]").mean() <= 0.5:  # classes of Unicode take long
+    if not len(words):
         return ""
-    signs = [one["before"] + one["after"] for one in pc.extract_regex(words, pattern).to_pylist() if one]
-    found = max(sorted(set(signs)), key=signs.count, default="")
-    return found if 2 * signs.count(found) > len(words) else ""
+    if matching(words, rf"[^-+\d.,A-Za-z _/:]|{_CURRENCY}").mean() > 0.5:  # classes of Unicode take long
+        signs = [one["before"] + one["after"] for one in pc.extract_regex(words, pattern).to_pylist() if one]
+        found = max(sorted(set(signs)), key=signs.count, default="")
+        if found and 2 * signs.count(found) > len(words):
+            return found
+    if not has_character(words, "("):
+        return ""
+    is_plain, is_negative = matching(words, r"^\d[\d.,]*$"), matching(words, r"^\(\d[\d.,]*\)$")
+    return BRACKETS if is_plain.any() and is_negative.any() and (is_plain | is_negative).mean() > 0.5 else ""
 
 
 def replacements(sign: str) -> dict[str, str]:
-    """Return the patterns that remove a sign, in their order. Accountants put a negative amount in brackets."""
-    own = re.escape(sign)
-    return {
-        rf"^(\(?{_MINUS})(?:{own}{_SPACE}(.+)|(.+?){_SPACE}{own}(\)?))$": r"\1\2\3\4",
-        r"^\((.*)\)$": r"-\1",
-    }
+    """Return the patterns that remove a sign, in their order.
+
+    Accountants put a negative amount in brackets, and write 0 as a dash beside the sign.
+    """
+    own, negative = re.escape(sign), {r"^\((.*)\)$": r"-\1"}
+    if sign == BRACKETS:
+        return negative
+    dash = f"{_SPACE[:-1]}*[{DASHES}]{_SPACE[:-1]}*"
+    zero = {} if sign == PERCENT else {f"^(?:{own}{dash}|{dash}{own})$": "0"}
+    return zero | {rf"^(\(?{_MINUS})(?:{own}{_SPACE}(.+)|(.+?){_SPACE}{own}(\)?))$": r"\1\2\3\4"} | negative
 
 
 def without_sign(words: Any, sign: str) -> Any:

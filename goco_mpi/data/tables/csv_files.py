@@ -22,6 +22,7 @@ from goco_mpi.data.files import text_files
 from goco_mpi.data.files.backslashes import are_escapes, unescaped, with_doubled_quotes
 from goco_mpi.data.files.block_files import Block, WrongCutError, WrongEscapesError
 from goco_mpi.data.files.listing import DataFile, unpacked_bytes
+from goco_mpi.data.files.unpacking import check_unpacked
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.parsed_source import CellError
 from goco_mpi.data.tables import cells
@@ -36,6 +37,7 @@ from goco_mpi.data.tables.plain_text import plain_columns
 from goco_mpi.data.tables.quoted_rows import first_joined
 from goco_mpi.data.tables.table_files import TableFiles
 from goco_mpi.data.tables.times import read_dates
+from goco_mpi.data.tables.totals import length_of_totals
 from goco_mpi.data.tables.wide_text import wide_columns
 from goco_mpi.errors import InputError
 
@@ -46,11 +48,11 @@ COLUMNS_PER_BLOCK = 256
 COLUMNS_PER_LARGE_BLOCK, MAX_GROWTH, MIN_LARGE_BLOCKS = 12, 4, 64
 """The same for a table that is large enough for so many blocks. The fixed cost is under Python's lock."""
 
-_TOTAL = re.compile(rb'[\r\n][\t;,| "]*((grand )?totals?|sum|summe|gesamt):?"?[\t;,|][^\r\n]*[\s;,|]*\Z', re.IGNORECASE)
-
 
 class CsvFiles(text_files.TextFiles, TableFiles):
     """The CSV files of a table; those of new rows with the encoding of the ``trained`` model."""
+
+    _has_totals = False
 
     def __init__(self, config: DataConfig, files: Sequence[DataFile], trained: Encoding | None = None) -> None:
         super().__init__(files)
@@ -63,6 +65,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         if ReaderOption.PLAIN_LAYOUT in options:
             config = replace(config, header=True, skip_rows=0, separator=config.separator or ",")
         self.config, self.notices, self._has_switched = config, [], False
+        self.skips_totals = config.skip_totals and not trained and ReaderOption.TOTALS_AS_ROWS not in options
         assumed = _inherited(trained, config, ["backslashes"]) if trained else {}
         self.backslashes = config.has_quotes and bool(assumed.get("backslashes", config.backslashes))
         if config.has_quotes and config.backslashes is None and assumed.get("backslashes", True):
@@ -146,12 +149,11 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         separators = (SEPARATOR_NAMES.get(config.separator or "", config.separator) or SEPARATORS).encode()
         while True:
             text = self.beginning(file, size)
+            check_unpacked(self.files[file].path, text)
             check_text(self.subject(file), text, separators)
             if are_escapes(text, separators, self.backslashes) if self.checks_backslashes else self.backslashes:
                 text = with_doubled_quotes(text)
             with as_input_error(f"{self.subject(file)} is not a CSV file"):
-                if re.match(rb"PK\x03\x04|\xd0\xcf\x11\xe0", text):
-                    raise ValueError("it is a zip archive or a workbook. Unpack it, or save it as CSV")
                 found = find_layout(self.subject(file), text, len(text) < size, config, known, is_row)
             if found is not None:
                 return found
@@ -195,7 +197,8 @@ class CsvFiles(text_files.TextFiles, TableFiles):
             if not self._has_switched and self._contradicts(text):
                 self.recover(WrongEscapesError())
             if (end := self._line_end(text, 0, FIRST_BYTES)) or len(text) < size:
-                return unescaped(text[:end]) if self.backslashes else text[:end]
+                text = text[:end] if end and end < len(text) else self._without_footer(file, text)
+                return unescaped(text) if self.backslashes else text
             size *= 4
         raise self.too_long(file)
 
@@ -249,12 +252,19 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         return {name: values.cast(pa.string()) for name, values in found.items()}
 
     def _notice_total(self) -> None:
-        if not self.is_stream(0):
+        """Look at the end of the first file, as the rank that prints the notices may not parse it."""
+        if self.skips_totals and not self.is_stream(0):
             with self.opened(0) as opened:
-                opened.seek(max(0, opened.size - text_files.WINDOW_BYTES))
-                text = opened.read()
-            if (found := _TOTAL.search(text.rstrip(b"\r\n\t ;,|"))) and text.count(found[1]) == 1:
-                self.notices.append(f"the last row begins with {found[1].decode()!r}. If it holds totals, remove it.")
+                opened.seek(max(self.first_row(0), opened.size - text_files.WINDOW_BYTES - 1))
+                self._without_footer(0, opened.read())
+
+    def footer_bytes(self, file: int, end: bytes, is_whole: bool) -> int:
+        """Return the length of the rows of totals, and keep a notice about the first ones."""
+        n_bytes = length_of_totals(end, self._layouts[0].separator, is_whole) if self.skips_totals else 0
+        if n_bytes and not self._has_totals:
+            self._has_totals, line = True, decoded(end[-n_bytes:].splitlines()[0], None)
+            self.notices.append(f"left out as totals below the table: {line[:60]!r}. Or set data.skip_totals = false.")
+        return n_bytes
 
     def stored_columns(self, block: Block, content: bytes, places: Mapping[int, bool]) -> tuple[int, list[Any]]:
         """See `TableFiles`. If pyarrow cannot read a number, all columns are text."""

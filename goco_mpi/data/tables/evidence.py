@@ -242,6 +242,7 @@ class Findings:
         Columns with bins that have the type float32.
     filled : set of (str, int)
         The bins between given edges that have rows, each with its column.
+    has_zero_target : bool
     """
 
     n_rows: int = 0
@@ -252,6 +253,7 @@ class Findings:
     roundings: dict[str, NDArray[np.float64]] = field(default_factory=dict)
     singles: set[str] = field(default_factory=set)
     filled: set[tuple[str, int]] = field(default_factory=set)
+    has_zero_target: bool = False
 
     def include(self, *others: Findings) -> Findings:
         """Include the findings of other rows, and return these."""
@@ -263,6 +265,7 @@ class Findings:
                 self.roundings[name] = np.fmax(maxima, self.roundings.get(name, maxima))
             self.singles |= other.singles
             self.filled |= other.filled
+            self.has_zero_target |= other.has_zero_target
             for own, more in ((self.evidence, other.evidence), (self.serials, other.serials)):
                 for name, evidence in more.items():
                     if name not in own:

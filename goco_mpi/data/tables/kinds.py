@@ -11,10 +11,12 @@ import numpy as np
 from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import cells
-from goco_mpi.data.tables.amounts import sign_of, without_sign
+from goco_mpi.data.tables.amounts import CURRENCIES, sign_of, without_sign
 from goco_mpi.data.tables.arrays import take, text_of, texts
 from goco_mpi.data.tables.columns import IDENTIFIER, Column, listed
 from goco_mpi.data.tables.evidence import Evidence
+from goco_mpi.data.tables.further_dates import FURTHER_MONTHS, further_forms, look_like_days
+from goco_mpi.data.tables.labelling_numbers import SERIAL
 from goco_mpi.data.tables.times import day_of, read_dates
 
 MAX_MISTAKES = 3
@@ -28,6 +30,8 @@ AMOUNTS_PER_ROW = 0.8
 MAX_YEARS, FAR_YEAR = 95, 2040
 """Years of two digits have got the wrong century if they span more. So have those beyond that year, if another century
 brings them closer to the others."""
+DIFFERENT_SHARE = 0.95
+"""Different values per row from which a column identifies the rows."""
 NAMED_NOTHING = frozenset(("None", "none", "-"))
 """Marks that may name a class among labels that are numbers."""
 
@@ -55,8 +59,6 @@ _LIKE_TIME = (
 )
 _LIKE_MONTH = r"^((19|20)\d\d[-/]\d\d|(\d\d/|[A-Za-z]+[- ])(19|20)\d\d)$"
 _LIKE_NUMBER = r"^[-+(]?\p{Sc}? ?\p{Nd}[\p{Nd}.,]*( ?[%\p{Sc}]|[-)]| [\pL°/]{1,4})?$"
-SERIAL = re.compile(r"(?i:(.*[_ .])?(no|nr|number|key)\.?)|.*[a-z](No|Nr|Number|Key)|.*#")
-"""Names of columns that may number the rows."""
 CODE = re.compile(r"(.*[_ .])?(zip|zipcode|postcode|code)", re.IGNORECASE)
 """Names of columns whose digits may be codes."""
 
@@ -96,6 +98,11 @@ class Rules(NamedTuple):
         """Whether numbers may share a sign, and dates may have any times."""
         return self.config.has_loose_forms or self.fixed in ("number", "date")
 
+    @property
+    def has_further_forms(self) -> bool:
+        """The opposite of `ReaderOption.FEWER_FORMS`."""
+        return ReaderOption.FEWER_FORMS not in self.config.reader_options
+
 
 def infer(name: str, evidence: Evidence, rules: Rules) -> Verdict:
     """Return the kind of a column.
@@ -122,7 +129,14 @@ def infer(name: str, evidence: Evidence, rules: Rules) -> Verdict:
         if not rules.is_target and cells.has_only_digits(words):
             return _of_digits(name, words.to_pylist(), evidence, rules)
         return Verdict(Column(name, "boolean" if cells.among(words, cells.TRUE + cells.FALSE).any() else "number"))
-    if not typed and (dates := _as_dates(name, words, rules)):
+    dates = None if typed else _as_dates(name, words, rules)
+    if (dates is None or dates.column.kind == "category") and _are_unread_dates(words, rules):
+        doubt = f"has dates such as {words[len(words) // 2].as_py()[:60]!r}, but not all in one known form"
+        advice = (
+            "Name it in data.dates, with their form in data.date_format, or else in data.categories or data.ignore."
+        )
+        return Verdict(Column(name, "category"), doubt, advice, is_refused=True)
+    if dates:
         return dates
     is_like, n_typed = is_number | cells.matching(words, _like_number(words)), typed.total()
     n_like, n_words = int(is_like.sum()) + len(evidence.numbers.read()[0]), int((~is_like).sum())
@@ -146,7 +160,7 @@ def _as_amounts(name: str, evidence: Evidence, rules: Rules) -> Verdict | None:
     if rules.fixed not in (None, "number") or not evidence.words.n_rows:
         return None
     words = evidence.words.read()[0]
-    if not (sign := sign_of(words)):
+    if not (sign := sign_of(words)) or (sign in CURRENCIES and not rules.has_further_forms):
         return None
     n_numbers = int(np.isfinite(cells.read_numbers(without_sign(words, sign), rules.decimal)).sum())
     are_many = n_numbers > MAX_CODES and len(words) - n_numbers <= max(MAX_MISTAKES, n_numbers // 20)
@@ -246,6 +260,9 @@ def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Ver
         forms = [next((form for form in forms if day_of(form) == day), day) for day in _day_formats(words)] or forms
     if rules.is_loose and given and not forms and 2 * _n_dates(words, given, any_time=True) > len(words):
         forms = [given]
+    if rules.has_further_forms and not (rules.is_target or (given and rules.fixed)):
+        n_read = _n_dates(words, forms[0], rules.is_loose) if forms else 0
+        forms = further_forms(words, n_read) or forms
     if not forms:
         return None
     form = forms[0]
@@ -258,7 +275,7 @@ def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Ver
         )
         return Verdict(column, doubt, f"Set data.date_format = {forms[0]!r} or {forms[1]!r}.", is_refused=True)
     has_times = rules.is_loose and cells.has_character(words, ":")
-    may_be_categories = not (is_sure or has_times) and form in _MONTHS + _RARE_DAYS
+    may_be_categories = not (is_sure or has_times) and form in _MONTHS + _RARE_DAYS + FURTHER_MONTHS
     if not is_sure and len(others) > (0 if may_be_categories else MAX_MISTAKES):
         doubt = f"is read as categories, as {words[int(others[0])].as_py()[:60]!r} is not a date in the form {form}"
         return Verdict(Column(name, "category"), doubt, date_advice(words))
@@ -277,6 +294,11 @@ def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Ver
         doubt = f"has values such as {words[0].as_py()!r}, and is read as dates, with one trend"
         return Verdict(column, doubt, "For one effect per value, name it in data.categories; otherwise in data.dates.")
     return Verdict(column)
+
+
+def _are_unread_dates(words: Any, rules: Rules) -> bool:
+    """Return whether a feature has many days, whose trend it would lose as categories."""
+    return rules.has_further_forms and not rules.is_target and len(words) > MAX_CODES and look_like_days(words)
 
 
 def _date_formats(words: Any, rules: Rules) -> list[str]:
@@ -378,7 +400,7 @@ def vote(evidence: Mapping[str, Evidence], loose: Container[str]) -> Vote:
     return Vote(n_points, n_commas, has_commas, {name: words for name, words in unclear.items() if words})
 
 
-def is_identifier(column: Column, evidence: Evidence, share: float = 0.95) -> bool:
+def is_identifier(column: Column, evidence: Evidence, share: float = DIFFERENT_SHARE) -> bool:
     """Return whether a column only identifies the rows: by its name, or as words that hardly repeat.
 
     ``share`` is the least number of different values per row.
@@ -394,16 +416,3 @@ def is_identifier(column: Column, evidence: Evidence, share: float = 0.95) -> bo
             return True
     n_different = evidence.words.n_different() + evidence.numbers.n_different()
     return n_different >= share * evidence.n_rows and (is_named or evidence.n_rows >= 10)
-
-
-def is_serial(name: str, evidence: Evidence, by_range: bool) -> bool:
-    """Return whether whole numbers are all different, and have a name such as policy_no or too small a range for that.
-
-    Such a column may number the rows, but it may also be the year of a time series. The range only counts ``by_range``.
-    """
-    words, counts = evidence.numbers.read()
-    numbers = cells.read_numbers(words, ".").clip(-1e18, 1e18)
-    if evidence.numbers.n_rows < 20 or counts.max() > 1 or (numbers % 1 > 0).any():
-        return False
-    is_dense = np.ptp(numbers) < evidence.numbers.n_rows * len(numbers) / 20
-    return bool(SERIAL.fullmatch(name.strip()) or (by_range and is_dense))

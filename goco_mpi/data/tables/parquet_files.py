@@ -4,7 +4,6 @@ import base64
 import functools
 import itertools
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import pyarrow as pa
@@ -19,6 +18,7 @@ from goco_mpi.data.tables.arrays import MAX_TEXT_BYTES, is_long_text
 from goco_mpi.data.tables.cells import typed_kind
 from goco_mpi.data.tables.columns import IDENTIFIER
 from goco_mpi.data.tables.encoding import Encoding
+from goco_mpi.data.tables.labelling_numbers import CODED
 from goco_mpi.data.tables.pandas_types import as_printed
 from goco_mpi.data.tables.row_groups import Parts, RowGroups
 from goco_mpi.data.tables.table_files import TableFiles
@@ -63,10 +63,6 @@ class ParquetFiles(TableFiles):
         if self.index and not config.columns and not self.index[0].startswith("__"):
             self.notices.append(f"the index {self.index[0]!r} is no feature. To use it, list it in data.columns.")
         self.index += [name for name in self.stored_names(0) if name.startswith("__index_level_")]
-        if (Path(config.source) / "_delta_log").is_dir():
-            self.notices.append(
-                "the log of this Delta table is not read, so that rows of earlier versions are used too."
-            )
 
     def _declared(self, of_pandas: Sequence[Mapping[str, Any]]) -> dict[str, str]:
         """Return the types that the first file names. pyarrow restores only categories of text, and no partitions."""
@@ -202,7 +198,8 @@ class ParquetFiles(TableFiles):
         wanted = {
             name: False
             for name, values in found.items()
-            if typed_kind(values.type) in (None, "category") or IDENTIFIER.fullmatch(name.strip())
+            if typed_kind(values.type) in (None, "category")
+            or any(one.fullmatch(name.strip()) for one in (IDENTIFIER, CODED))
         }
         for block, _ in self.share() if wanted else ():
             metadata = self.fetch(block)()

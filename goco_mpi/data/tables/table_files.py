@@ -36,6 +36,8 @@ class TableFiles(BlockFiles):
         Whether `first_rows` has found a column that is `maybe_padded`.
     keeps_empty_lines : bool
         Whether an empty line is a row if there is only one column.
+    skips_totals : bool
+        Whether rows of totals at the end of a text file are left out.
     notices : list of str
         Guesses about the form of the files that the user should know.
     """
@@ -47,7 +49,7 @@ class TableFiles(BlockFiles):
     declared: Mapping[str, str] | None = None
     decimal = "."
     separator: str | None = None
-    may_have_commas = begins_padded = keeps_empty_lines = False
+    may_have_commas = begins_padded = keeps_empty_lines = skips_totals = False
     notices: list[str]
 
     @property
