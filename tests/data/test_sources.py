@@ -9,7 +9,7 @@ from experiment_tables import data_config
 from sample_files import FORMATS, dense
 from sklearn.datasets import dump_svmlight_file
 
-from goco_mpi.config.data_source import NO_PATHS
+from goco_mpi.config.data_source import BUILT_IN
 from goco_mpi.data.readers import FILE_OPENERS, OPENERS, open_source
 from goco_mpi.data.readers.formats import SUFFIXES
 from goco_mpi.data.readers.synthetic import synthetic_least_squares
@@ -41,7 +41,7 @@ def npy(tmp_path):
 
 
 def test_the_schema_lists_all_readers():
-    assert set(OPENERS) == set(NO_PATHS)
+    assert set(OPENERS) == set(BUILT_IN)
     assert set(SUFFIXES.values()) == set(FILE_OPENERS)
 
 
