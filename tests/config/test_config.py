@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from goco_mpi.config import schema
-from goco_mpi.config.data_source import NO_PATHS
+from goco_mpi.config.data_source import BUILT_IN
 from goco_mpi.config.keys import keys_of, value_of
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import RunConfig, parse_config, read_config
@@ -328,7 +328,7 @@ def test_a_data_path_is_looked_up_beside_the_experiment_file(tmp_path, monkeypat
     assert (data.source, data.target) == (str(home / "sub/data.npy"), str(home / "sub/targets.npy"))
 
 
-@pytest.mark.parametrize("name", NO_PATHS)
+@pytest.mark.parametrize("name", BUILT_IN)
 def test_file_named_like_a_bundled_set_does_not_shadow_it(tmp_path, monkeypatch, name):
     home = tmp_path / "home"
     (home / name).mkdir(parents=True)
