@@ -115,6 +115,7 @@ def train(
     with _run_session(comm, ranks, ends_process, out, resume) as (session, signals):
         from goco_mpi.config.notices import graph_notices
         from goco_mpi.data.decisions import check_new_output
+        from goco_mpi.data.tasks import notify
         from goco_mpi.mpi.membership.own_signs import own
         from goco_mpi.mpi.run.checkpoint.job_experiment import decisions_of_job, experiment_of_job
         from goco_mpi.mpi.run.run_files import RunDirectory
@@ -136,8 +137,9 @@ def train(
         def complete() -> "RunConfig":
             found = experiment_of_job(decisions.config, session.hosts, memory, resumed, verbose)
             table = config.get("topology") if isinstance(config, Mapping) else None
-            notices = decisions.notices + graph_notices(found, session.size, table)
-            for notice in notices if verbose or not ends_process else ():
+            for notice in decisions.notices:
+                notify(notice)
+            for notice in graph_notices(found, session.size, table) if verbose or not ends_process else ():
                 print(f"goco: {notice}", file=sys.stderr, flush=True)
             return found
 

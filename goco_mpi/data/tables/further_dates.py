@@ -1,5 +1,6 @@
 """Dates in less usual forms, which are tried if the usual ones leave words unread."""
 
+import re
 from typing import Any
 
 import numpy as np
@@ -71,8 +72,8 @@ def _some(words: Any) -> Any:
 
 
 def _mostly(words: Any, pattern: str) -> bool:
-    has_digits = cells.matching(words, r"\d\d").mean() > 0.5  # the long patterns take time to compile
-    return bool(has_digits and cells.matching(words, pattern).mean() > 0.5)
+    """Return whether over half of a few words match. Arrow would compile the long pattern again for each column."""
+    return 2 * sum(bool(re.search(pattern, word)) for word in words.to_pylist()) > len(words)
 
 
 def _n_dates(words: Any, form: str) -> int:

@@ -111,14 +111,17 @@ class CheckpointWriter(Observer, ABC):
             self._save_now(rank)
             self._join()
 
-    def write_final(self, rank: Rounds, stopped_by: str, ids: dict[int, int], keeper: int) -> None:
+    def write_final(self, rank: Rounds, stopped_by: str, ids: dict[int, int], keeper: int, is_costly: bool) -> None:
         """Write the checkpoint before the evaluation, and wait for it. The call may be repeated with fewer ranks.
 
-        ``ids`` has the ``checkpoint_id`` of each remaining rank, and ``keeper`` is the rank with the newest round.
+        ``ids`` has the ``checkpoint_id`` of each remaining rank, and ``keeper`` is the rank with the newest round. A
+        checkpoint that ``is_costly`` is left out if only a failed evaluation would need it.
         """
         absent = set(range(self._layout.n_workers)) - set(ids)
         is_kept = self._may_continue_after(stopped_by) or (absent and self._layout.without(absent).lost_shards)
         self._spare_after = None if is_kept else max(ids.values())
+        if is_costly and not is_kept:
+            return
         n_failed = self.n_failed
         self._write_final(rank, ids, keeper)
         self._join()
