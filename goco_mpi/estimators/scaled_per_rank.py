@@ -44,7 +44,9 @@ def _mark(column: Any) -> str | None:
             return "mean 0 and variance 1"
     # Shares, pixels and clipped values have this range too, but many of them lie at its ends.
     if np.count_nonzero(column < TOLERANCE) == 1 == np.count_nonzero(column > 1.0 - TOLERANCE):
-        return "the range from 0 to 1" if max(abs(column.min()), abs(column.max() - 1.0)) < TOLERANCE else None
+        is_grid = np.ptp(np.diff(np.sort(column))) < TOLERANCE  # as of numpy.linspace
+        if not is_grid and max(abs(column.min()), abs(column.max() - 1.0)) < TOLERANCE:
+            return "the range from 0 to 1"
     return None
 
 

@@ -169,7 +169,7 @@ def refuse_torchrun() -> None:
         raise InputError(
             f"WORLD_SIZE is {n_processes}, as under torchrun, but MPI has one rank, so each process would work alone. "
             f"Start the program with mpiexec -n {n_processes}. For separate processes, pass comm=MPI.COMM_SELF or "
-            "unset WORLD_SIZE."
+            "--ranks 1, or unset WORLD_SIZE."
         )
 
 

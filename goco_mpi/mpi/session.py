@@ -84,7 +84,7 @@ class Session(Ranks):
         rank_process.check_ranks_can_meet(parent, is_default=comm is None)
         if comm is None and check_size:
             check_job_size(parent.Get_size(), expected_ranks)
-        if check_size and parent == MPI.COMM_WORLD and world_size() == 1:
+        if check_size and expected_ranks is None and parent == MPI.COMM_WORLD and world_size() == 1:
             launcher.refuse_torchrun()
         exit_hooks.register()
         if absent and (needed := absent.intersection(job_ranks_of(parent))):

@@ -6,7 +6,6 @@ from typing import Any
 
 from goco_mpi.config.data_keys import UNCHECKED
 from goco_mpi.config.keys import keys_of, value_of
-from goco_mpi.config.readable_config import readable_config
 from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import InputError
@@ -24,6 +23,8 @@ def documents_of(out: Path) -> list[dict[str, Any]]:
 
 def with_recorded_decisions(config: RunConfig, out: Path, is_study: bool = False) -> RunConfig:
     """Return an experiment with the decisions of the run in ``out``, for the keys that it leaves open."""
+    from goco_mpi.config.readable_config import readable_config  # only the rank that resumes a run needs it
+
     with contextlib.suppress(InputError, OSError):  # the search for a checkpoint reports that
         for document in documents_of(out)[:1]:
             return _as_recorded(config, readable_config(document.get("config", {})), is_study)

@@ -65,6 +65,8 @@ def entries(record: RunRecord) -> list[tuple[str, str]]:
     if score is None:
         has_test_rows = config["data"].get("test_fraction")
         reason = "the run ended before the scoring" if has_test_rows else "the run had no test rows"
+        if result.get("knows_test_rows"):
+            reason = "its warm start may have been fitted to the test rows"
         return [*found, ("test score", f"none, as {reason}"), ("penalty", _penalty(config, result))]
     if log_loss := log_loss_text(result, name=""):
         found.append(("log loss", log_loss))

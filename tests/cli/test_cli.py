@@ -700,6 +700,7 @@ def test_a_run_of_the_default_method_imports_no_gossip():
 def test_run_imports_no_heavy_modules_on_all_ranks():
     # All ranks import from one file system, and scipy needs as much memory as the data of a small model.
     modules = "goco_mpi.mpi.session, goco_mpi.mpi.run.run_files, goco_mpi.mpi.run.gossip.gossip_engine"
+    modules += ", goco_mpi.mpi.run.checkpoint.job_experiment"
     code = f"import sys, {modules}; print(*{{m.partition('.')[0] for m in sys.modules}})"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, env=environment())
     heavy = {"scipy", "sklearn", "networkx", "matplotlib", "h5py", "pyarrow", "pandas", "rich"}

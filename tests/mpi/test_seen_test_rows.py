@@ -59,6 +59,8 @@ def test_only_the_same_division_keeps_its_score(source):
     assert train(GOSSIP, warm_start=source, out="same").test_score < 0.65
     np.savez("t.npz", features=x[::-1], targets=y[::-1])
     assert not has_scores(train(GOSSIP, warm_start=source, out="reversed"))
+    assert not has_scores(train(GOSSIP, warm_start=source))
+    assert not has_scores(train(LINEAR | {"rounds": 1}, warm_start=source))
     np.savez("t.npz", features=x[20:], targets=y[20:])
     assert not has_scores(train(GOSSIP, warm_start=source))
 

@@ -69,3 +69,15 @@ def test_columns_with_the_same_units_are_accepted():
     standardized = rng.permutation((design - design.mean()) / design.std())
     clipped, signs = rng.normal(0.5, size=200).clip(0.0, 1.0), rng.permutation([-1.0, 1.0] * 100)
     check_pooled_fit(np.c_[design, standardized, clipped, signs, rng.integers(256, size=200) / 255], True)
+
+
+@pytest.mark.mpi(min_size=2)
+def test_a_grid_with_other_points_on_each_rank_is_accepted():
+    grid = np.linspace(0.0, 1.0, 100 + MPI.COMM_WORLD.rank)
+    model = goco_mpi.LinearRegression(distributed=True).fit(grid[:, None], 3.0 * grid)
+    assert model.coef_ == pytest.approx([3.0])
+
+
+def test_one_expected_rank_may_run_beside_others(monkeypatch):
+    monkeypatch.setenv("WORLD_SIZE", "2")
+    assert goco_mpi.train({"data": {"source": "synthetic"}}, ranks=1).success

@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from goco_mpi.config.data_source import BUILT_IN
 from goco_mpi.config.keys import value_of
 from goco_mpi.config.readable_config import readable_config
 from goco_mpi.config.reader_options import ReaderOption
@@ -44,15 +45,12 @@ def may_know_test_rows(source: Mapping[str, Any], config: RunConfig, data: DataI
     if any(value_of(earlier, key) != value_of(config, key) for key in DIVIDING_KEYS):
         return True
     if before is None or data is None:
-        return earlier.data.source != config.data.source
+        return earlier.data.source != config.data.source or config.data.source not in BUILT_IN
     has_one_span = {ReaderOption.ONE_SPAN in one.data.reader_options for one in (earlier, config)}
     if before.n_rows != data.n_rows or (len(has_one_span) > 1 and data.n_rows > SPAN_ROWS):
         return True
-    if before.checksum == data.checksum:
-        return False
-    # The checksum also depends on the shards and on the form of the rows.
-    is_read_alike = all(value_of(earlier, key) == value_of(config, key) for key in ("data", "method.kind", "refits"))
-    return earlier.data.source != config.data.source or (is_read_alike and before.n_ranks == data.n_ranks)
+    # The checksum also depends on the shards and on the form of the rows. Then only unchanged files prove anything.
+    return before.checksum != data.checksum and (before.files is None or before.files != data.files)
 
 
 def _has_same_rows(one: DataIdentity, other: DataIdentity, has_same_seed: bool) -> bool:

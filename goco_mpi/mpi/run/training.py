@@ -22,7 +22,7 @@ from goco_mpi.mpi import process_failures
 from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.presence import answers
-from goco_mpi.mpi.run import harmful_keys, same_data, seen_test_rows
+from goco_mpi.mpi.run import harmful_keys, same_data
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.engine import Engine
@@ -34,7 +34,6 @@ from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.record.checkpoint_files import KNOWS_TEST_ROWS
-from goco_mpi.record.data_identity import DataIdentity
 from goco_mpi.record.outcome import Outcome
 
 Describe = Callable[[Outcome], Outcome]
@@ -50,7 +49,6 @@ class _Loaded(NamedTuple):
     loading: Loading
     point: ResumePoint | None
     describe: Describe
-    data: DataIdentity | None
 
 
 def train_experiment(
@@ -87,8 +85,11 @@ def train_experiment(
     with contextlib.ExitStack() as stack:
         layout, location = _lay_out(session, config)
         graph = stack.enter_context(graph_of(session, layout))
-        loaded = _load(session, layout, location, control.resume_point, stack)
-        layout, local, loading, point = loaded.layout, loaded.local, loaded.loading, loaded.point
+        # A warm start needs the identity of the data, also in a run without a directory.
+        first = ResumePoint(Path()) if control.resume_point is None and source is not None else control.resume_point
+        loaded = _load(session, layout, location, first, stack)
+        layout, local, loading = loaded.layout, loaded.local, loaded.loading
+        point = None if control.resume_point is None else loaded.point
         if loading.rows is not None and loading.rows.readers.root:
             harmful_keys.notify_of_rows(config, loading.rows)
             harmful_keys.notify_of_scaling(config, loading.rows)
@@ -107,7 +108,9 @@ def train_experiment(
             outcome = loaded.describe(dataclasses.replace(found, **facts))
             if not knows_test_rows:
                 return outcome
-            honest = seen_test_rows.without_scores(outcome, 0 if loading.rows is None else sum(loading.rows.sizes))
+            from goco_mpi.mpi.run.seen_test_rows import without_scores
+
+            honest = without_scores(outcome, 0 if loading.rows is None else sum(loading.rows.sizes))
             if honest.knows_test_rows and outcome.test_score is not None:
                 resume.notify("the run has no test score, as its warm start may have been fitted to the test rows")
             return honest
@@ -126,7 +129,9 @@ def _knows_test_rows(config: RunConfig, loaded: _Loaded, source: dict[str, Any] 
         return KNOWS_TEST_ROWS in loaded.point.checkpoints[0].document
     if source is None or not (config.model.is_own or config.data.test_fraction):
         return False
-    return seen_test_rows.may_know_test_rows(source, config, loaded.data)
+    from goco_mpi.mpi.run.seen_test_rows import may_know_test_rows  # only a warm start needs it
+
+    return may_know_test_rows(source, config, None if loaded.point is None else loaded.point.data)
 
 
 def check_data(session: Session, config: RunConfig, point: ResumePoint) -> None:
@@ -162,7 +167,7 @@ def _load(
     problem, loading, identity = build_model(session, layout, None if point is None else point.data)
     point = None if point is None else dataclasses.replace(point, data=identity)
     local = problem.local_objective(layout, session.rank)
-    return _Loaded(layout, local, problem.start, loading, point, problem.described, identity)
+    return _Loaded(layout, local, problem.start, loading, point, problem.described)
 
 
 def _load_rows(
@@ -183,10 +188,8 @@ def _load_rows(
             identity = readers.from_root(lambda: identity)
         point = dataclasses.replace(point, data=identity)
     start = (local.preparation or Preparation()).first_params(local.n_params)
-    if point is None and (rows := loading.rows) is not None and rows.readers.root and rows.source is not None:
-        identity = DataIdentity("", rows.source.n_samples, local.n_params)  # only the rank with the outcome needs it
     describe = partial(dataclasses.replace, model=local.objective.settings)
-    return _Loaded(layout, local, start, loading, point, describe, identity)
+    return _Loaded(layout, local, start, loading, point, describe)
 
 
 def graph_of(session: Session, layout: Layout) -> AbstractContextManager[MPI.Intracomm]:
