@@ -135,7 +135,8 @@ class NewSamples:
             trained = replace(trained, keys=tuple((kept | dict(reading_keys(recorded))).items()), **names)
         self.content = table = open_table(self._kind, config, files, trained)
         self.notices, table.keeps_empty_lines = table.notices, True
-        table.skips_totals = labelled and config.skip_totals  # each row of the input gets a prediction
+        if config.skip_totals:
+            table.skip_totals()
         if trained is None:
             unused = (*table.index, *keys, *[config.target or "target", config.weights] * labelled)
             trained = _numbers([name for name in table.names().all if name not in unused])

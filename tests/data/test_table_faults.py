@@ -67,7 +67,7 @@ def read(source, **keys):
         ("policy_no", 100_000 + 1499 * ROWS),
     ],
 )
-def test_row_numbers_are_left_out_under_any_name(path, name, values):
+def test_row_numbers_are_left_out(path, name, values):
     write(path, **{name: values})
     assert look(path).config.ignore == (name,)
     for keys in ({"numbers": (name,)}, {"ignore": ()}, {"time": name}, {"bins": (name,)}, {"reader_options": OF_0_6_0}):
@@ -88,6 +88,10 @@ def test_a_sample_of_blocks_shows_row_numbers(monkeypatch):
         ("anno", 1500 + ROWS),
         ("DayOfStudy", ROWS + 1),
         ("t", ROWS),
+        ("score", ROWS),
+        ("week_no", ROWS + 1),
+        ("V5", ROWS + 1),
+        ("price", 200 + np.random.default_rng(1).permutation(800)[:N_ROWS]),
         ("population", 50_000 + 37 * ROWS),
         ("children", ROWS % 6),
         ("lines_of_code", ROWS % 90),
@@ -111,6 +115,20 @@ def test_codes_get_one_effect_each(path, name, n_codes):
     assert read(path, numbers=(name,))[2].kind == read(path, reader_options=OF_0_6_0)[2].kind == "number"
 
 
+@pytest.mark.parametrize("names", [("Crime", "Wealth"), ("V1", "V2")])
+def test_ranks_stay_features_with_a_notice(names, capsys):
+    write(**{name: 1 + np.random.default_rng(seed).permutation(N_ROWS) for seed, name in enumerate(names)})
+    assert main(["init", "t.csv", "--target=y"]) == 0
+    assert "is used as a feature" in capsys.readouterr().err
+    assert look("t.csv").config.ignore == ()
+
+
+def test_codes_in_a_pair_are_categories():
+    write(store_id=ROWS % 40, shift=np.where(ROWS % 3, "a", "b"))
+    assert look("t.csv", pairs=(("store_id", "shift"),)).encoding.columns[0].kind == "category"
+    assert look("t.csv", bins=("store_id",)).encoding.columns[0].kind == "number"
+
+
 # --- totals ---
 
 
@@ -132,17 +150,42 @@ def test_a_usual_category_is_no_total():
     assert len(read(write(brand=np.where(ROWS % 3 == 2, "Total", "Shell")))[1]) == N_ROWS
 
 
+@pytest.mark.parametrize("most_bytes", [0, 1 << 20])
+@pytest.mark.parametrize("n_rows", [5, 3000])
+@pytest.mark.parametrize(
+    ("last", "n_totals"),
+    [("Total,Paris,3,4.5", 0), ("average,Paris,1,6.5", 0), ("c,Paris,9000,9000", 0), ("Total,,3,4.5", 1), (None, 1)],
+)
+def test_totals_need_more_than_a_label_or_large_numbers(monkeypatch, most_bytes, n_rows, last, n_totals):
+    monkeypatch.setattr(csv_files, "MAX_SUMMED_BYTES", most_bytes)
+    rows = np.arange(n_rows)
+    frame = pd.DataFrame({"firm": "a", "city": "Rome", "size": 1 + rows % 7, "y": 2.5 + rows % 5})
+    last = last or f"Total,all,{frame['size'].sum()},{frame.y.sum()}"
+    Path("t.csv").write_text(f"{frame.to_csv(index=False)}{last}\n")
+    assert len(read("t.csv")[1]) == n_rows + 1 - n_totals
+
+
+def test_the_notice_counts_the_totals_of_all_files(capsys):
+    for part in range(3):
+        Path(f"p{part}.csv").write_text("shop,size,y\na,1,2.5\nb,2,3\na,4,1\nTotal,7,6.5\n")
+    assert main(["init", "p*.csv", "--target=y"]) == 0
+    assert "totals below the table: 3 rows" in capsys.readouterr().err
+
+
 @pytest.mark.medium
-def test_score_leaves_out_totals_and_predict_keeps_them(capsys):
-    write(shop=np.where(ROWS % 2, "a", "b"), y=2 * NOISE[0] + 9)
-    Path("t.csv").write_text(Path("t.csv").read_text() + "Total,5400,1\n")
+def test_score_and_predict_leave_out_totals(capsys):
+    write(day=DAYS, y=2 * NOISE[0] + 9)
+    total = NOISE[0].sum()
+    Path("t.csv").write_text(Path("t.csv").read_text() + f"Total,{2 * total + 9 * N_ROWS},{total}\n")
     Path("e.toml").write_text("[data]\nsource = 't.csv'\ntarget = 'y'")
     assert main(["run", "e.toml", "--out=run"]) == 0
     assert "left out as totals" in capsys.readouterr().err
     assert main(["score", "run", "t.csv", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["model"]["r2"] > 0.999
     assert main(["predict", "run", "t.csv", "--out=p.csv"]) == 0
-    assert len(pd.read_csv("p.csv")) == N_ROWS + 1
+    assert len(pd.read_csv("p.csv")) == N_ROWS and "left out as totals" in capsys.readouterr().err
+    assert main(["predict", "run", "t.csv", "--out=q.csv", "--set=data.skip_totals=false"]) == 2
+    assert "see data.skip_totals" in capsys.readouterr().err
 
 
 # --- tables with versions ---
@@ -188,6 +231,16 @@ def test_iceberg_table_is_refused(source):
         read(source)
 
 
+def test_other_metadata_are_no_iceberg_table():
+    Path("study/data").mkdir(parents=True), Path("study/metadata").mkdir()
+    Path("study/metadata/train.metadata.json").write_text('{"author": "me"}')
+    write("study/data/a.parquet")
+    assert len(read("study/data")[1]) == N_ROWS
+    Path("study/metadata/train.metadata.json").write_text('{"format-version": 2}')
+    with pytest.raises(InputError, match="Iceberg table"):
+        read("study/data")
+
+
 # --- dates and amounts ---
 
 DAYS = [datetime.date(2021, 1, 1) + datetime.timedelta(int(row) // 2) for row in ROWS]
@@ -217,7 +270,26 @@ def test_days_of_unknown_forms_are_refused(form):
     assert read("t.csv", categories=("day",))[2].kind == "category"
 
 
-@pytest.mark.parametrize("form", ["v1.{}.10", "10-{}-A", "Mayfield {} 2021", "AB-{}-2021"])
+def test_days_of_months_are_no_years():
+    words = [f"{('Jan', 'Feb', 'Mar')[row % 3]}-{1 + row % 4 * 7:02}" for row in ROWS]
+    assert read(write(born=words))[2].kind == "category"
+
+
+def test_dates_among_several_words_stay_categories():
+    words = ["open", "pending", "unknown", "tbd", "never"]
+    assert read(write(closed=[*words, *map(str, DAYS[5:])]))[2].kind == "category"
+    assert read("t.csv", missing=tuple(words))[2].kind == "date"
+
+
+def test_a_refusal_quotes_a_wrong_date():
+    write(closed=[*(f"{year}-02-30" for year in range(2001, 2006)), *map(str, DAYS[5:])])
+    with pytest.raises(InputError, match=r"such as '200.-02-30'.* data\.missing"):
+        read("t.csv")
+
+
+@pytest.mark.parametrize(
+    "form", ["v1.{}.10", "10-{}-A", "Mayfield {} 2021", "AB-{}-2021", "AUD-{}", "PLN{}", "USD {:03}", "{}CAD"]
+)
 def test_words_with_digits_stay_categories(form):
     assert read(write(word=[form.format(row % 25) for row in ROWS]))[2].kind == "category"
 

@@ -52,12 +52,18 @@ def sign_of(words: Any) -> str:
     if matching(words, rf"[^-+\d.,A-Za-z _/:]|{_CURRENCY}").mean() > 0.5:  # classes of Unicode take long
         signs = [one["before"] + one["after"] for one in pc.extract_regex(words, pattern).to_pylist() if one]
         found = max(sorted(set(signs)), key=signs.count, default="")
-        if found and 2 * signs.count(found) > len(words):
+        if found and 2 * signs.count(found) > len(words) and not (found in CURRENCIES and _are_codes(words, found)):
             return found
     if not has_character(words, "("):
         return ""
     is_plain, is_negative = matching(words, r"^\d[\d.,]*$"), matching(words, r"^\(\d[\d.,]*\)$")
     return BRACKETS if is_plain.any() and is_negative.any() and (is_plain | is_negative).mean() > 0.5 else ""
+
+
+def _are_codes(words: Any, currency: str) -> bool:
+    """Return whether words with the letters of a currency are like AUD-17, PLN5 or USD 007."""
+    is_spaced = matching(words, f"{currency}{_SPACE[:-1]}|{_SPACE[:-1]}{currency}")
+    return bool(is_spaced.mean() <= 0.5 or matching(words, r"^[^\d.,]*0\d").any())
 
 
 def replacements(sign: str) -> dict[str, str]:
@@ -70,7 +76,8 @@ def replacements(sign: str) -> dict[str, str]:
         return negative
     dash = f"{_SPACE[:-1]}*[{DASHES}]{_SPACE[:-1]}*"
     zero = {} if sign == PERCENT else {f"^(?:{own}{dash}|{dash}{own})$": "0"}
-    return zero | {rf"^(\(?{_MINUS})(?:{own}{_SPACE}(.+)|(.+?){_SPACE}{own}(\)?))$": r"\1\2\3\4"} | negative
+    space = _SPACE[:-1] if sign in CURRENCIES else _SPACE
+    return zero | {rf"^(\(?{_MINUS})(?:{own}{space}(.+)|(.+?){space}{own}(\)?))$": r"\1\2\3\4"} | negative
 
 
 def without_sign(words: Any, sign: str) -> Any:

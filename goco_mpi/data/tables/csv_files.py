@@ -6,6 +6,7 @@ import dataclasses
 import functools
 import itertools
 import re
+import threading
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -37,7 +38,7 @@ from goco_mpi.data.tables.plain_text import plain_columns
 from goco_mpi.data.tables.quoted_rows import first_joined
 from goco_mpi.data.tables.table_files import TableFiles
 from goco_mpi.data.tables.times import read_dates
-from goco_mpi.data.tables.totals import length_of_totals
+from goco_mpi.data.tables.totals import MAX_SUMMED_BYTES, Totals, find_totals
 from goco_mpi.data.tables.wide_text import wide_columns
 from goco_mpi.errors import InputError
 
@@ -48,11 +49,13 @@ COLUMNS_PER_BLOCK = 256
 COLUMNS_PER_LARGE_BLOCK, MAX_GROWTH, MIN_LARGE_BLOCKS = 12, 4, 64
 """The same for a table that is large enough for so many blocks. The fixed cost is under Python's lock."""
 
+_NOTING_TOTALS = threading.Lock()
+
 
 class CsvFiles(text_files.TextFiles, TableFiles):
     """The CSV files of a table; those of new rows with the encoding of the ``trained`` model."""
 
-    _has_totals = False
+    _totals_notice = ""
 
     def __init__(self, config: DataConfig, files: Sequence[DataFile], trained: Encoding | None = None) -> None:
         super().__init__(files)
@@ -66,6 +69,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
             config = replace(config, header=True, skip_rows=0, separator=config.separator or ",")
         self.config, self.notices, self._has_switched = config, [], False
         self.skips_totals = config.skip_totals and not trained and ReaderOption.TOTALS_AS_ROWS not in options
+        self._totals: dict[int, Totals] = {}
         assumed = _inherited(trained, config, ["backslashes"]) if trained else {}
         self.backslashes = config.has_quotes and bool(assumed.get("backslashes", config.backslashes))
         if config.has_quotes and config.backslashes is None and assumed.get("backslashes", True):
@@ -197,7 +201,8 @@ class CsvFiles(text_files.TextFiles, TableFiles):
             if not self._has_switched and self._contradicts(text):
                 self.recover(WrongEscapesError())
             if (end := self._line_end(text, 0, FIRST_BYTES)) or len(text) < size:
-                text = text[:end] if end and end < len(text) else self._without_footer(file, text)
+                is_all = len(text) < size and (end or len(text)) == len(text)
+                text = self._without_footer(file, text) if is_all else text[:end]
                 return unescaped(text) if self.backslashes else text
             size *= 4
         raise self.too_long(file)
@@ -258,13 +263,38 @@ class CsvFiles(text_files.TextFiles, TableFiles):
                 opened.seek(max(self.first_row(0), opened.size - text_files.WINDOW_BYTES - 1))
                 self._without_footer(0, opened.read())
 
+    def skip_totals(self) -> None:
+        """See `TableFiles`."""
+        self.skips_totals = True
+        self._notice_total()
+
     def footer_bytes(self, file: int, end: bytes, is_whole: bool) -> int:
-        """Return the length of the rows of totals, and keep a notice about the first ones."""
-        n_bytes = length_of_totals(end, self._layouts[0].separator, is_whole) if self.skips_totals else 0
-        if n_bytes and not self._has_totals:
-            self._has_totals, line = True, decoded(end[-n_bytes:].splitlines()[0], None)
-            self.notices.append(f"left out as totals below the table: {line[:60]!r}. Or set data.skip_totals = false.")
-        return n_bytes
+        """Return the length of the rows of totals, and keep one notice about those that this rank has seen."""
+        if self.skips_totals and file not in self._totals:
+            found = find_totals(end, self._layouts[0].separator, is_whole, lambda: self._all_rows(file))
+            with _NOTING_TOTALS:
+                self._totals[file] = found
+                if found.n_rows or self._totals_notice:
+                    self._renew_totals_notice()
+        return self._totals.get(file, Totals()).n_bytes
+
+    def _all_rows(self, file: int) -> bytes | None:
+        """Return the text of the rows of a file, unless it is large."""
+        if self.files[file].size > MAX_SUMMED_BYTES:
+            return None
+        text = self.beginning(file, MAX_SUMMED_BYTES + 1)
+        return text[self.first_row(file) :] if len(text) <= MAX_SUMMED_BYTES else None
+
+    def _renew_totals_notice(self) -> None:
+        found = {file: one for file, one in self._totals.items() if one.n_rows}
+        n_rows, line = sum(one.n_rows for one in found.values()), decoded(found[min(found)].first, None)
+        if self._totals_notice in self.notices:
+            self.notices.remove(self._totals_notice)
+        self._totals_notice = (
+            f"left out as totals below the table: {'at least ' * (len(self._totals) < len(self.files))}{n_rows} "
+            f"row{'s' * (n_rows > 1)} ({line[:60]!r}). Or set data.skip_totals = false."
+        )
+        self.notices.append(self._totals_notice)
 
     def stored_columns(self, block: Block, content: bytes, places: Mapping[int, bool]) -> tuple[int, list[Any]]:
         """See `TableFiles`. If pyarrow cannot read a number, all columns are text."""

@@ -44,6 +44,8 @@ _LIKE_DAY = (
     rf"|{_MONTH} +{_DAY} [\d:]+ (\S+ )?{_YEAR})\.?([,T ]+(at )?\d\d?:\d\d.{{0,30}})?$"
 )
 _LIKE_MONTH = rf"^([A-Za-z]{{3}}-\d\d|{_YEAR}([- ][A-Za-z]{{3}}|年\d\d?月))$"
+MAX_SUCCESSIVE_MONTHS = 26 * 12
+"""A longer run of words such as Jan-13 may be all days of a year."""
 N_TRIED = 12
 """Words on which all forms are tried."""
 
@@ -53,12 +55,17 @@ def look_like_days(words: Any) -> bool:
     return _mostly(_some(words), _LIKE_DAY) and bool(cells.matching(words, _LIKE_DAY).mean() > 0.9)
 
 
+def like_days(words: Any) -> Any:
+    """Return the words that consist of a day, a month and a year."""
+    return take(words, np.flatnonzero(cells.matching(words, _LIKE_DAY)))
+
+
 def further_forms(words: Any, n_read: int) -> list[str]:
     """Return the form in which the most words are dates, if these are more than half and more than ``n_read``."""
     if n_read == len(words):
         return []
     some = _some(words)
-    are_months = _mostly(some, _LIKE_MONTH) and not _are_days_of_months(words)
+    are_months = _mostly(some, _LIKE_MONTH) and not _may_be_days_of_months(words)
     forms = FURTHER_MONTHS if are_months else _FORMS if _mostly(some, _LIKE_DAY) else ()
     has_times = cells.has_character(some, ":")
     likely = [form for form in forms if (has_times or ":" not in form) and 2 * _n_dates(some, form) > len(some)]
@@ -80,8 +87,10 @@ def _n_dates(words: Any, form: str) -> int:
     return int(np.isfinite(read_dates(words, form, any_time=True)).sum())
 
 
-def _are_days_of_months(words: Any) -> bool:
-    """Return whether words such as Jan-13 end with days instead of years."""
-    return bool(
-        cells.matching(words, "-(29|30|31)$").any() and not cells.matching(words, r"-(3[2-9]|[4-9]\d|00)$").any()
-    )
+def _may_be_days_of_months(words: Any) -> bool:
+    """Return whether there are words such as Jan-13 that may end with days: none above 31, and no run of months."""
+    days = read_dates(words, "%b-%y")
+    steps = np.diff(np.unique(days[np.isfinite(days)]))
+    are_successive = 2 <= len(steps) < MAX_SUCCESSIVE_MONTHS and steps.max() <= 31
+    has_years = cells.matching(words, r"-(3[2-9]|[4-9]\d|00)$").any()
+    return bool(np.isfinite(days).any() and not (has_years or are_successive))

@@ -15,7 +15,7 @@ from goco_mpi.data.tables.amounts import CURRENCIES, sign_of, without_sign
 from goco_mpi.data.tables.arrays import take, text_of, texts
 from goco_mpi.data.tables.columns import IDENTIFIER, Column, listed
 from goco_mpi.data.tables.evidence import Evidence
-from goco_mpi.data.tables.further_dates import FURTHER_MONTHS, further_forms, look_like_days
+from goco_mpi.data.tables.further_dates import FURTHER_MONTHS, further_forms, like_days, look_like_days
 from goco_mpi.data.tables.labelling_numbers import SERIAL
 from goco_mpi.data.tables.times import day_of, read_dates
 
@@ -130,12 +130,8 @@ def infer(name: str, evidence: Evidence, rules: Rules) -> Verdict:
             return _of_digits(name, words.to_pylist(), evidence, rules)
         return Verdict(Column(name, "boolean" if cells.among(words, cells.TRUE + cells.FALSE).any() else "number"))
     dates = None if typed else _as_dates(name, words, rules)
-    if (dates is None or dates.column.kind == "category") and _are_unread_dates(words, rules):
-        doubt = f"has dates such as {words[len(words) // 2].as_py()[:60]!r}, but not all in one known form"
-        advice = (
-            "Name it in data.dates, with their form in data.date_format, or else in data.categories or data.ignore."
-        )
-        return Verdict(Column(name, "category"), doubt, advice, is_refused=True)
+    if dates is None and _are_unread_dates(words, rules):
+        return _unread_dates(name, words)
     if dates:
         return dates
     is_like, n_typed = is_number | cells.matching(words, _like_number(words)), typed.total()
@@ -277,6 +273,8 @@ def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Ver
     has_times = rules.is_loose and cells.has_character(words, ":")
     may_be_categories = not (is_sure or has_times) and form in _MONTHS + _RARE_DAYS + FURTHER_MONTHS
     if not is_sure and len(others) > (0 if may_be_categories else MAX_MISTAKES):
+        if _are_unread_dates(words, rules) and len(unread := like_days(take(words, others))) > MAX_MISTAKES:
+            return _unread_dates(name, unread)
         doubt = f"is read as categories, as {words[int(others[0])].as_py()[:60]!r} is not a date in the form {form}"
         return Verdict(Column(name, "category"), doubt, date_advice(words))
     if "%y" in form and not first_year and is_date.any():
@@ -299,6 +297,15 @@ def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Ver
 def _are_unread_dates(words: Any, rules: Rules) -> bool:
     """Return whether a feature has many days, whose trend it would lose as categories."""
     return rules.has_further_forms and not rules.is_target and len(words) > MAX_CODES and look_like_days(words)
+
+
+def _unread_dates(name: str, unread: Any) -> Verdict:
+    doubt = f"has dates such as {unread[len(unread) // 2].as_py()[:60]!r}, but not all in one known form"
+    advice = (
+        "Name it in data.dates, with their form in data.date_format and wrong dates in data.missing, or else in "
+        "data.categories or data.ignore."
+    )
+    return Verdict(Column(name, "category"), doubt, advice, is_refused=True)
 
 
 def _date_formats(words: Any, rules: Rules) -> list[str]:

@@ -1,6 +1,7 @@
 """Rules for whole numbers that are no quantities: the numbers of the rows, and codes."""
 
 import re
+from collections.abc import Mapping
 
 import numpy as np
 from numpy.typing import NDArray
@@ -20,35 +21,66 @@ MAX_STEP, MAX_STEP_OF_ANY_START = 5.0, 1.5
 """The mean distance of such numbers. A table may be a part of the one that was numbered."""
 YEARS = 1500, 2100
 
-_QUANTITY = re.compile(
-    r"(t|ts|yr|wk|hr|sec|min|age|alter|tag|jahr|zeit|datum|day|date|week|month|quarter|qtr|year|hour|minute|second"
-    r"|game|round|period|trend|step|epoch|cycle|lag|rank|ranking|n|count|size|dose|depth|length|wavelength|distance)s?|time.*|.*time"
+_GENERIC = re.compile(
+    r"|X(\.\d)?|\.\.\.1|(?i:i|idx|index|level_0|unnamed.*|(row|line|rec|record|obs|seq)[_ .]?(n|no|num|id|idx|index)?"
+    r"|rows|observation|case|serial|sequence|(s|sl|sr)no|sn)"
 )
-"""Words in the name of a column that may well rise by 1 from row to row."""
+"""Names that say nothing, or that a column counts the rows."""
+_BY_PLACE = re.compile(r"(?i:x|v|var|col|column|_c|field)[_ .]?(?P<place>\d+)")
+"""Names that programs give to the columns of a table without a header."""
+_TIME = re.compile(r"(day|date|week|month|quarter|year|hour|minute|second|game|round|period|step|epoch|cycle|time)s?")
+"""Words in a name such as ``week_no``, whose numbers have a trend."""
 
 
-def numbers_rows(name: str, evidence: Evidence, part: float = 1.0) -> bool:
-    """Return whether whole numbers only number the rows, given the evidence of a ``part`` of all rows.
+def row_numbers(serials: Mapping[str, Evidence], part: float = 1.0) -> set[str]:
+    """Return the columns of whole numbers that only number the rows, given the evidence of a ``part`` of all rows.
 
-    They must all differ. Under a name such as ``policy_no`` they must also have one length, or lie too close to differ
-    by chance. Under other names they must nearly fill their range, and be no times or other quantities.
+    Their numbers all differ. As ranks and measurements may do so too, the name must be one such as ``policy_no``, or
+    say nothing. Only one column can have a name of the second kind, and its numbers must nearly fill their range.
     """
-    numbers, n_rows = _numbers(evidence), evidence.numbers.n_rows
-    if n_rows < MIN_ROWS or evidence.numbers.read()[1].max() > 1:
-        return False
-    first, last = numbers.min(), numbers.max()
-    is_dense = last - first < n_rows * len(numbers) / 20  # chance would give ten repetitions
-    if SERIAL.fullmatch(name.strip()) or CODED.fullmatch(name.strip()):
-        return bool(is_dense or len(f"{first:.0f}") == len(f"{last:.0f}"))
+    different = {name: one for name, one in serials.items() if _all_differ(one)}
+    named = {name for name, one in different.items() if _are_named_numbers(name.strip(), one)}
+    running = [name for name, one in different.items() if name not in named and _are_running(name.strip(), one, part)]
+    by_place = _BY_PLACE.fullmatch(running[0].strip()) if running else None
+    return named.union(running) if len(running) == 1 and (not by_place or int(by_place["place"]) <= 1) else named
+
+
+def may_number_rows(name: str, evidence: Evidence, by_range: bool) -> bool:
+    """Return whether whole numbers all differ, and have a name such as policy_no or too small a range for that.
+
+    Such a column may number the rows, but it may also be the year of a time series. The range only counts ``by_range``.
+    """
+    return _all_differ(evidence) and bool(SERIAL.fullmatch(name.strip()) or (by_range and _is_dense(evidence)))
+
+
+def _all_differ(evidence: Evidence) -> bool:
+    return bool(evidence.numbers.n_rows >= MIN_ROWS and evidence.numbers.read()[1].max() == 1)
+
+
+def _is_dense(evidence: Evidence) -> bool:
+    """Return whether chance would give ten repetitions in the range of some numbers."""
+    numbers = _numbers(evidence)
+    return bool(np.ptp(numbers) < evidence.numbers.n_rows * len(numbers) / 20)
+
+
+def _are_named_numbers(name: str, evidence: Evidence) -> bool:
     words = re.findall(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])", name)
-    if not is_dense or first < 0 or name == "x" or any(_QUANTITY.fullmatch(word.lower()) for word in words):
+    if not (SERIAL.fullmatch(name) or CODED.fullmatch(name)) or any(_TIME.fullmatch(word.lower()) for word in words):
         return False
-    if last <= MAX_STEP * n_rows / part and first <= (1 if last - first < n_rows <= len(numbers) else last / 20):
+    numbers = _numbers(evidence)
+    return _is_dense(evidence) or len(f"{numbers.min():.0f}") == len(f"{numbers.max():.0f}")
+
+
+def _are_running(name: str, evidence: Evidence, part: float) -> bool:
+    if not (_GENERIC.fullmatch(name) or _BY_PLACE.fullmatch(name)) or not _is_dense(evidence):
+        return False
+    numbers, n_rows = _numbers(evidence), evidence.numbers.n_rows
+    first, last = numbers.min(), numbers.max()
+    if last <= MAX_STEP * n_rows / part and 0 <= first <= (1 if last - first < n_rows <= len(numbers) else last / 20):
         return True
-    are_years = YEARS[0] <= first and last <= YEARS[1]
-    return bool(
-        n_rows >= MIN_ROWS_OF_ANY_START and last - first <= MAX_STEP_OF_ANY_START * n_rows / part and not are_years
-    )
+    if first < 0 or _BY_PLACE.fullmatch(name) or (YEARS[0] <= first and last <= YEARS[1]):
+        return False
+    return bool(n_rows >= MIN_ROWS_OF_ANY_START and last - first <= MAX_STEP_OF_ANY_START * n_rows / part)
 
 
 def are_codes(evidence: Evidence) -> bool:

@@ -69,6 +69,9 @@ class TableFiles(BlockFiles):
     def first_rows(self, names: Sequence[str]) -> dict[str, Any]:
         """Return some values of columns, which propose their kinds. Typed numbers may come without rows."""
 
+    def skip_totals(self) -> None:
+        """Leave out the totals at the end of each file, if the format may have any."""
+
     def maybe_padded(self, file: int, content: Any, names: Sequence[str]) -> list[str]:
         """Return those of some columns in which a block may have leading zeros, as a reader of numbers loses them."""
         return []
