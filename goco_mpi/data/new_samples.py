@@ -135,7 +135,7 @@ class NewSamples:
             trained = replace(trained, keys=tuple((kept | dict(reading_keys(recorded))).items()), **names)
         self.content = table = open_table(self._kind, config, files, trained)
         self.notices, table.keeps_empty_lines = table.notices, True
-        if config.skip_totals:
+        if labelled if config.skip_totals is None else config.skip_totals:  # each row should get a prediction
             table.skip_totals()
         if trained is None:
             unused = (*table.index, *keys, *[config.target or "target", config.weights] * labelled)

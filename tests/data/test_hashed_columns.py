@@ -108,7 +108,7 @@ def test_init_names_the_columns_and_a_script_can_overrule_it(monkeypatch, capsys
 
 def test_the_estimates_do_not_keep_a_file_from_another_source():
     assert main(["shard", write(COLUMNS["words"]), "store", "--shards=2", "--target=y"]) == 0
-    Path("e.toml").write_text("[data]\nsource = 'store'\nn_categories = {item = 1000000}")
+    Path("e.toml").write_text("[data]\nsource = 'store'\nn_categories = {item = 1000000}\n[model]\nl2 = 0.01")
     assert main(["run", "e.toml", "--out=run"]) == 0
     assert goco_mpi.load_model("run").coef_.size == len(set(NUMBERS)) + 3
 

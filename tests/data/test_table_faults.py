@@ -182,10 +182,10 @@ def test_score_and_predict_leave_out_totals(capsys):
     assert "left out as totals" in capsys.readouterr().err
     assert main(["score", "run", "t.csv", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["model"]["r2"] > 0.999
-    assert main(["predict", "run", "t.csv", "--out=p.csv"]) == 0
+    assert main(["predict", "run", "t.csv", "--out=p.csv", "--set=data.skip_totals=true"]) == 0
     assert len(pd.read_csv("p.csv")) == N_ROWS and "left out as totals" in capsys.readouterr().err
-    assert main(["predict", "run", "t.csv", "--out=q.csv", "--set=data.skip_totals=false"]) == 2
-    assert "see data.skip_totals" in capsys.readouterr().err
+    assert main(["predict", "run", "t.csv", "--out=q.csv"]) == 2
+    assert "set data.skip_totals = true" in capsys.readouterr().err
 
 
 # --- tables with versions ---

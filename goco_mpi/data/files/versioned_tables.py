@@ -1,10 +1,11 @@
 """Delta, Iceberg and Hudi tables, whose directories keep the files of earlier versions."""
 
-import json
 import re
 from collections.abc import Sequence
 from pathlib import Path
 from urllib.parse import unquote
+
+from msgspec import json
 
 from goco_mpi.data.files.listing import DataFile
 from goco_mpi.errors import InputError
@@ -51,7 +52,7 @@ def _current_files(root: Path) -> set[Path]:
     found = set[Path]()
     try:
         for commit in sorted(root.glob(f"_delta_log/{'[0-9]' * 20}.json")):
-            actions = [json.loads(line) for line in commit.read_bytes().splitlines() if line.strip()]
+            actions = [json.decode(line) for line in commit.read_bytes().splitlines() if line.strip()]
             found -= {root / unquote(one["remove"]["path"]) for one in actions if "remove" in one}
             added = (one["add"] for one in actions if "add" in one)
             found |= {root / unquote(one["path"]) for one in added if not one.get("deletionVector")}

@@ -68,7 +68,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         if ReaderOption.PLAIN_LAYOUT in options:
             config = replace(config, header=True, skip_rows=0, separator=config.separator or ",")
         self.config, self.notices, self._has_switched = config, [], False
-        self.skips_totals = config.skip_totals and not trained and ReaderOption.TOTALS_AS_ROWS not in options
+        self.skips_totals = config.skip_totals is not False and not (trained or ReaderOption.TOTALS_AS_ROWS in options)
         self._totals: dict[int, Totals] = {}
         assumed = _inherited(trained, config, ["backslashes"]) if trained else {}
         self.backslashes = config.has_quotes and bool(assumed.get("backslashes", config.backslashes))
