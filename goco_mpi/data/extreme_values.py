@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 import numpy as np
+from numpy.typing import NDArray
 
 from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.compute.vectors import Array
@@ -22,10 +23,11 @@ def sampled_rows(split: Split, owned: Mapping[int, Rows], n_numbers: int) -> dic
     starts = np.arange(0, split.n_train, span)
     chosen = starts + stream(0, Purpose.SAMPLE).integers(span, size=len(starts))
 
-    def among(shard: int, start: int) -> Rows:
+    def among(shard: int, start: int) -> NDArray[np.intp]:
         positions = select(split.shards[shard], slice(start, min(start + SPAN_ROWS, count(owned[shard]))))
         if isinstance(positions, slice):
-            return start + chosen[slice(*chosen.searchsorted([positions.start, positions.stop]))] - positions.start
+            inside = chosen[slice(*chosen.searchsorted([positions.start, positions.stop]))]
+            return np.asarray(start + inside - positions.start)
         return start + np.flatnonzero(chosen[positions // span] == positions)
 
     return {
@@ -53,7 +55,7 @@ def winsorized_deviations(values: Array, weights: Array) -> Array:
     limits = MAX_DISTANCE * _medians(np.abs(distances), shares * is_varying)
     clipped = distances.clip(-limits, limits)
     variances = (shares * (clipped - (shares * clipped).sum(axis=1, keepdims=True)) ** 2).sum(axis=1)
-    return np.where(is_varying.sum(axis=1) >= MIN_VARYING_ROWS, np.sqrt(variances), np.nan)
+    return np.asarray(np.where(is_varying.sum(axis=1) >= MIN_VARYING_ROWS, np.sqrt(variances), np.nan))
 
 
 def _medians(columns: Array, weights: Array) -> Array:

@@ -114,7 +114,7 @@ def _has_sums_or_means(last: _Row, above: list[_Row]) -> bool:
 def _exceeds(last: _Row, above: list[_Row]) -> bool:
     """Return whether half of the numbers of a row may be the sums of columns of which only the end is known."""
     found = [one.last >= one.parts.sum() for one in _columns(last, above, MIN_SUMMED_ROWS) if one.parts.min() >= 0]
-    return any(found) and 2 * sum(found) >= len(found)
+    return bool(any(found) and 2 * sum(found) >= len(found))
 
 
 class _Column(NamedTuple):

@@ -90,7 +90,7 @@ def _read(out: Path, name: str) -> _Stored | None:
         given = earlier.of_experiment_file(read_toml(out / "experiments" / f"{name}.toml", "experiment"))
         return _checked(_Stored(name, given, n_ranks, frozenset({"mpi", mode}) if mode else None, False))
     with contextlib.suppress(*_DAMAGE):
-        return _checked(_Stored(name, tables, n_ranks, frozenset({mode}), mode == "mpi")) if mode else None
+        return _checked(_Stored(name, tables, n_ranks, frozenset({mode}), mode == "mpi")) if tables and mode else None
     return None
 
 
