@@ -20,7 +20,7 @@ from goco_mpi.data import labels, standardize
 from goco_mpi.data.category_groups import with_groups
 from goco_mpi.data.labels import Labels
 from goco_mpi.data.lacking_outcomes import examined
-from goco_mpi.data.number_scales import number_scales
+from goco_mpi.data.number_scales import deviations, number_scales
 from goco_mpi.data.row_numbers import Rows, count
 from goco_mpi.data.row_size import is_kept_compact
 from goco_mpi.data.samples import Samples
@@ -155,15 +155,20 @@ class RunSamples(Samples):
         fillings = np.full(n_numbers, np.nan)
         if encoding:
             fillings[:] = [column.mean if column.has_gaps else np.nan for column in encoding.numeric]
-        scales[:n_numbers] = number_scales(train, owned, self.split, fillings, group)
+
+        def scales_of(rows: WeightedRows) -> Array:
+            if objective.is_regression:  # its loss of an extreme value has no bound, so that a weaker penalty harms
+                return deviations(rows, owned, n_numbers, group)
+            return number_scales(rows, owned, self.split, fillings, group)
+
+        scales[:n_numbers] = scales_of(train)
         objective.settings = replace(settings, scales=scales)
         objective.penalty = objective.settings.objective(source.n_features, self.intercept).penalty
         if (is_test := self._deviating_test_rows(train)) is None:
             return None
         weights = train.weights * ~is_test
         share = standardize.ordered_sum({k: weights[rows].sum(keepdims=True) for k, rows in owned.items()}, 1, group)
-        scored = replace(train, weights=weights / share)
-        return number_scales(scored, owned, self.split, fillings, group) / scales[:n_numbers]
+        return scales_of(replace(train, weights=weights / share)) / scales[:n_numbers]
 
     def _first_intercept(self, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks) -> Array | None:
         """Return the best one for the offsets alone, unless the method finds it itself. Collective."""

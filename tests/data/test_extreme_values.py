@@ -54,10 +54,20 @@ def test_ordinary_columns_keep_their_standard_deviation(tmp_path):
     )
     filled = frame.fillna(frame.mean())
     x = np.c_[filled / filled.std(ddof=0), frame.with_gaps.isna()]
-    frame["y"] = x.sum(axis=1) + rng.normal(size=N_ROWS)
+    frame["y"] = ((x - x.mean(axis=0)).sum(axis=1) + rng.logistic(size=N_ROWS) > 0) * 1
+    fitted(frame, tmp_path, {"kind": "logistic", "l2": L2}, test_fraction=0.0)
+    wanted = LogisticRegression(C=1 / (L2 * N_ROWS), solver="newton-cholesky", tol=1e-10).fit(x, frame.y)
+    found = load_model(tmp_path / "run").predict_proba(frame.drop(columns="y"))
+    assert found == pytest.approx(wanted.predict_proba(x), abs=1e-4)
+
+
+def test_regression_keeps_the_standard_deviation_beside_an_extreme_value(tmp_path):
+    rng = np.random.default_rng(0)
+    x = np.r_[-9999.0, rng.normal(40.0, 6.0, 199)][:, None]
+    frame = pd.DataFrame({"x": x[:, 0], "y": x[:, 0] + rng.normal(size=200)})
     fitted(frame, tmp_path, {"kind": "least_squares", "l2": L2}, test_fraction=0.0)
-    wanted = Ridge(L2 * N_ROWS).fit(x, frame.y).predict(x)
-    assert load_model(tmp_path / "run").predict(frame.drop(columns="y")) == pytest.approx(wanted, abs=1e-4)
+    wanted = Ridge(L2 * 200).fit(x / x.std(), frame.y).predict(x / x.std())
+    assert load_model(tmp_path / "run").predict(frame[["x"]]) == pytest.approx(wanted, rel=1e-5)
 
 
 @pytest.mark.parametrize("refit", [False, True])
