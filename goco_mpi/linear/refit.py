@@ -23,7 +23,7 @@ from goco_mpi.linear.paths.count_tables import Verdict, has_counts
 from goco_mpi.linear.paths.division import TRACE, class_weights, classes_of
 from goco_mpi.linear.paths.fold_fits import chosen_problem
 from goco_mpi.linear.paths.folds import SpreadFolds
-from goco_mpi.linear.paths.plan import PathPlan, PathScores
+from goco_mpi.linear.paths.plan import ROUGH, PathPlan, PathScores
 from goco_mpi.linear.paths.search import PathState
 from goco_mpi.linear.precision import MANY_ROWS
 from goco_mpi.linear.problem import MAX_WHOLE, Problem, measure_columns
@@ -288,7 +288,7 @@ def _fit_training_rows(
     plan = replace(plan, weights_are_counts=held_out.counts == "yes", last_scales=held_out.scales(training))
     adapted, max_passes = plan.for_rows(held_out.ends[-1]), np.inf
     if adapted.tolerance != plan.tolerance and not fit.first_params.any():  # a warm start may know the test rows
-        tolerance = tolerance if plan.is_approximate else max(tolerance, adapted.tolerance)
+        tolerance = max(tolerance, min(adapted.tolerance, ROUGH))
         max_passes = -1 if cast("SpreadFolds", adapted.folds).held_out <= FEW_HELD_OUT else np.inf
     watch = replace(watch, needs_matrix=plan.is_short)
     return (yield from short_search.algorithm_of(plan)(training, plan, fit, tolerance, max_passes, watch))
