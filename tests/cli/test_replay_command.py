@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,12 +17,14 @@ from numpy.typing import NDArray
 
 from goco_mpi import train
 from goco_mpi.cli.main import main
-from goco_mpi.config.reading import parse_config
+from goco_mpi.config.reading import parse_config, recorded_config
 from goco_mpi.errors import InputError
 from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.record.events import NONE
 from goco_mpi.record.run_directory import FIRST_PARAMS, events_checksum, read_params, read_run, read_tables
 from goco_mpi.simulate.replay_run import TOLERANCE, replay
+from goco_mpi.simulate.simulated_seconds import simulate_in_time
+from goco_mpi.simulate.timed import Network
 
 N_RANKS, ROUNDS, SLOW = 4, 40, 2
 TIMEOUT_S = 60
@@ -62,10 +65,32 @@ def original(run_experiment: Runner) -> Path:
     return run_experiment("original", "inject.factor=24")  # it must stand out on a busy machine, too
 
 
+@pytest.fixture(scope="module")
+def scripted(original: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The original run with the events and the parameters of simulated ranks, which do not depend on the machine.
+
+    On a busy machine, a rank may only have messages that are too old to mix, or send the same vector twice. Another
+    choice among such messages gives the same parameters.
+    """
+    run = Path(shutil.copytree(original, tmp_path_factory.mktemp("scripted") / "run"))
+
+    class RecordedNetwork(Network):
+        def run(self, *arguments: Any) -> Any:
+            ended = super().run(*arguments)
+            write_tables(run, [events.table for events in ended.events])
+            np.save(run / "params.npy", ended.stacked_params)
+            return ended
+
+    config = recorded_config(read_run(run).run["config"]).with_keys({"inject.factor": 8.0})
+    simulate_in_time(config, N_RANKS, network=partial(RecordedNetwork, record_events=True))
+    assert replay(read_run(run)).agrees
+    return run
+
+
 @pytest.fixture
-def copy(original: Path, tmp_path: Path) -> Path:
-    """A copy of the original run, which tests may change."""
-    return Path(shutil.copytree(original, tmp_path / "copy"))
+def copy(scripted: Path, tmp_path: Path) -> Path:
+    """A copy of the scripted run, which tests may change."""
+    return Path(shutil.copytree(scripted, tmp_path / "copy"))
 
 
 def write_tables(run: Path, tables: Tables, checksum: bool = True) -> None:
@@ -128,9 +153,10 @@ def test_replay_gives_recorded_parameters(original: Path) -> None:
     assert done.stdout.endswith("within 1e-12\n")
 
 
-def test_original_run_was_asynchronous(original: Path) -> None:
+@pytest.mark.parametrize("run", ["original", "scripted"])
+def test_original_run_was_asynchronous(run: str, request: pytest.FixtureRequest) -> None:
     # The slow rank falls behind, and vectors of other rounds are mixed. Otherwise a replay would prove little.
-    tables = read_tables(original, "events")
+    tables = read_tables(request.getfixturevalue(run), "events")
     assert all(table[-1, 0] == ROUNDS for table in tables)
     slow, others = tables[SLOW], [table for rank, table in enumerate(tables) if rank != SLOW]
     # On a busy machine, one of the others can fall as far behind.
