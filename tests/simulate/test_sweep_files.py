@@ -99,11 +99,11 @@ def test_one_member_is_built_alone_and_in_order(monkeypatch):
 @pytest.mark.medium
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 def test_a_stopped_or_killed_member_resumes(mpiexec, tmp_path, number):
-    fault = f"os.path.exists('fault') and self.n_calls == 200 and os.kill(os.getpid(), {int(number)})"
+    written = "[one.join() for one in __import__('threading').enumerate() if one.name == 'goco_mpi.checkpoint']"
+    fault = f"os.path.exists('fault') and self.n_calls == 200 and ({written}, os.kill(os.getpid(), {int(number)}))"
     own_models.write(tmp_path, in_gradient=f"print(file=open('calls', 'a')), {fault}")
-    Path("s.toml").write_text(
-        'mode = "mpi"\nranks = 1\nbase = "e.toml"\ngrid = {rounds = [300], checkpoint.every = [20]}'
-    )
+    grid = "rounds = [300], checkpoint.every = [150], method.gradient_deadline_s = [inf]"
+    Path("s.toml").write_text(f'mode = "mpi"\nranks = 1\nbase = "e.toml"\ngrid = {{{grid}}}')
 
     def sweep(out):
         Path("calls").write_text("")
