@@ -133,7 +133,7 @@ def test_a_fast_node_may_freeze_beside_spares(mpiexec, tmp_path, moment):
 def test_reports_show_speeds_and_shares(mpiexec, tmp_path, capsys, monkeypatch):
     launcher = ["env", unequal_nodes.variable([1, 2.5, 1, 2.5], rows_dominate=True), *mpiexec]
     for entry, share in ("fit_file", "12.5 %"), ("lbfgs", "75 %"):
-        job = Job(launcher, tmp_path / entry, entry, "none", "never")
+        job = Job(launcher, tmp_path / entry, entry, "none", "never", limit_s=None)  # no rank misses the timing
         assert job.wait() == 0
         out, page = str(job.directory / "out"), tmp_path / f"{entry}.html"
         assert main(["report", out]) == main(["report", out, "--html", str(page)]) == 0
