@@ -88,7 +88,7 @@ def test_the_model_is_saved_first_and_completed_if_the_rank_wakes(start, entry):
         job.check_model()
         for options in ([], ["--html", str(job.directory / "page.html")]):
             assert main(["report", str(job.directory / "out"), *options]) == 0
-        job.signal(signal.SIGCONT, job.frozen)
+        job.wake()
         assert job.wait() == 0, job.log
     job.check_model()
     assert entry.startswith("fit") or not {"provisional", "absent_ranks"} & job.result.keys()

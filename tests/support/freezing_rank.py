@@ -52,7 +52,8 @@ def freeze_at(moment, n_calls, pause_s, fault=freeze):
             return
         n_left -= frame.f_code.co_qualname in names
         n_calls -= n_left <= 0
-        is_last = moment != "never" and frame.f_code.co_name == "finalize_or_abort"  # a slow rank skips steps
+        is_last = moment != "never" and frame.f_code.co_name == "finalize_or_abort"
+        is_last |= names is STEPS and n_left > 0 and frame.f_code.co_qualname == "Rounds._finish"  # it skipped steps
         is_last |= moment == "parsing" and frame.f_code.co_qualname == "ParsedSource.close"
         if n_calls < 0 or is_last:
             sys.setprofile(None)

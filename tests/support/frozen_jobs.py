@@ -104,6 +104,11 @@ class Job:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, number)
 
+    def wake(self):
+        """Wait until a rank is frozen, and let it go on. An earlier signal would have no effect."""
+        self.wait_until(lambda: self.frozen and all(map(is_stopped, self.frozen)))
+        self.signal(signal.SIGCONT, self.frozen)
+
     def wait_until(self, condition):
         end_s = time.monotonic() + HANG_S
         while True:
@@ -163,6 +168,10 @@ class HostJob(Job):
             assert (self.directory / "loop" / "loop.json").exists(), self.log
         elif "fit" not in self.entry:
             assert "provisional" not in self.result, self.log
+
+
+def is_stopped(pid):
+    return "(stopped)" in Path(f"/proc/{pid}/status").read_text()
 
 
 def family_of(pid):
