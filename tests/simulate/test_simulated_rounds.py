@@ -64,11 +64,11 @@ def test_history_has_all_columns_at_the_recorded_rounds():
 
 @pytest.mark.parametrize(
     ("method", "vectors", "beside", "neighbors"),
-    # Messages also have a header, and for each of five workers its round and rate (goco), or its h (push_pull).
+    # Messages also have a header, and for each of five workers its round and rate (goco), or h and p (push_pull).
     [
         ("goco", 1, HEADER_SIZE + 2 * 5, 2),
         ("dgd", 1, HEADER_SIZE, 2),
-        ("push_pull", 2, HEADER_SIZE + 5, 2),
+        ("push_pull", 2, HEADER_SIZE + 2 * 5, 2),
         ("allreduce", 1, N_STATUS_NUMBERS, 1),
     ],
 )
