@@ -15,6 +15,7 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.report.plan_table import print_plan
     from goco_mpi.simulate.planning import advice
     from goco_mpi.simulate.planning.candidates import Planner
+    from goco_mpi.simulate.planning.settings import ExperimentFile
     from goco_mpi.simulate.traces import read_costs
 
     def progress(words: str) -> None:
@@ -29,14 +30,15 @@ def run(options: argparse.Namespace) -> int:
         found = read_costs(record := read_run(options.source))
         if record.unfinished:
             print(f"goco: {record.unfinished}", file=sys.stderr)
-        config, n_workers, cost = found.config, found.n_workers, found.cost
+        config, n_workers, cost, file = found.config, found.n_workers, found.cost, None
         if options.ranks not in (None, n_workers):  # the run may have listed the node of each of its ranks
             config = replace(config, placement=replace(config.placement, nodes=()))
     else:
         config, n_workers, cost = decided(read_config(options.source, options.set), is_study=True), 8, None
+        file = ExperimentFile(options.source, options.set)
     if options.ranks is not None:
         n_workers = options.ranks
-    made = Planner(config, n_workers, cost, options.gap, progress).plan()
+    made = Planner(config, n_workers, cost, options.gap, progress, file).plan()
     if options.json:
         print(advice.to_json(made))
     else:

@@ -1,7 +1,5 @@
 """Print the result of a plan on the terminal."""
 
-from goco_mpi.config.reading import flat
-from goco_mpi.config.toml_text import inline
 from goco_mpi.errors import shell_word
 from goco_mpi.report.console import table_console
 from goco_mpi.simulate.planning.advice import Plan, describe, sentences
@@ -36,11 +34,5 @@ def print_plan(plan: Plan) -> None:
     for sentence in sentences(plan):
         console.print(sentence, soft_wrap=True, highlight=False)
     if plan.best is not None:
-        settings = " ".join(_set_option(key, value) for key, value in flat(plan.best.settings()).items())
+        settings = " ".join(f"--set {shell_word(one)}" for one in plan.best.overrides)
         console.print(f"settings: {settings}", soft_wrap=True, highlight=False)
-
-
-def _set_option(key: str, value: object) -> str:
-    """Return the option that sets a key. Its value is TOML, or a word without quotes."""
-    text = value if isinstance(value, str) else inline(value)
-    return f"--set {shell_word(f'{key}={text}')}"

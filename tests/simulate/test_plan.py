@@ -1,5 +1,6 @@
 """Plans for three machines with known answers, and the content of a plan."""
 
+import dataclasses
 import json
 import shlex
 from unittest import mock
@@ -20,6 +21,7 @@ from goco_mpi.report.plan_table import print_plan
 from goco_mpi.simulate.planning import candidates
 from goco_mpi.simulate.planning.advice import Candidate, Choice, Plan, describe, sentences, to_json
 from goco_mpi.simulate.planning.candidates import EQUAL_TIME_RATIO, Planner
+from goco_mpi.simulate.planning.settings import ExperimentFile
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 from goco_mpi.simulate.traces import read_costs
 
@@ -42,7 +44,7 @@ def recorded(path, data, gradient_s, latency_s, slow=None, never=None, factor=10
             "rounds": 150,
             "data": data,
             "model": {"kind": "softmax", "l2": 1e-2},
-            "method": {"kind": "dgd"},
+            "method": {"kind": "dgd", "preconditioned": False},
             "inject": stragglers,
         }
     )
@@ -256,7 +258,7 @@ def test_the_command_prints_settings_that_can_be_used(tmp_path, capsys):
     assert main(["plan", str(tmp_path / "e.toml"), *options]) == 0
     out = capsys.readouterr().out
     assert "allreduce" in out
-    settings = next(line for line in out.splitlines() if line.startswith("settings: ")).split()[2::2]
+    settings = shlex.split(out.splitlines()[-1])[2::2]
     config = read_config(tmp_path / "e.toml", settings)
     assert main(["plan", str(tmp_path / "e.toml"), *options, "--json"]) == 0
     document = json.loads(capsys.readouterr().out)
@@ -271,6 +273,7 @@ def test_the_command_prints_settings_that_can_be_used(tmp_path, capsys):
 def test_a_shell_and_the_reader_understand_the_printed_settings(tmp_path, capsys, options):
     (tmp_path / "e.toml").write_text(EXPERIMENT)
     best = Candidate(Choice("goco", 2, "ring"), options, 1.0, 10)
+    best = dataclasses.replace(best, overrides=ExperimentFile(tmp_path / "e.toml").settings(best.settings(), 10))
     print_plan(Plan(4, GAP, [best], best, "code", best, best, best, 1, {0.1: 0.2}, 2.0, []))
     settings = shlex.split(capsys.readouterr().out.splitlines()[-1])[2::2]
     method = read_config(tmp_path / "e.toml", settings).method

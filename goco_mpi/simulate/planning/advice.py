@@ -80,6 +80,10 @@ class Candidate:
     rounds : int or None
     reason : str
         Why the target was not reached, or empty.
+    nodes : dict
+        The keys of ``[placement]`` with which the experiment names its nodes.
+    overrides : list of str
+        The ``key=value`` of ``--set`` that run this candidate; none if it did not reach the target.
     """
 
     choice: Choice
@@ -87,11 +91,13 @@ class Candidate:
     seconds: float | None = None
     rounds: int | None = None
     reason: str = ""
+    nodes: dict[str, Any] = field(default_factory=dict)
+    overrides: list[str] = field(default_factory=list)
 
     def settings(self) -> dict[str, dict[str, Any]]:
         """Return the tables of the experiment file for this candidate."""
         tables = self.choice.settings()
-        return {**tables, "method": {**tables["method"], **self.options}}
+        return {**tables, "method": tables["method"] | self.options, "placement": tables["placement"] | self.nodes}
 
 
 @dataclass(frozen=True, eq=False)
@@ -175,6 +181,7 @@ def to_json(plan: Plan) -> str:
         return {
             "choice": describe(found.choice),
             "settings": found.settings(),
+            "set": found.overrides,
             "seconds": found.seconds,
             "rounds": found.rounds,
             "reason": found.reason,

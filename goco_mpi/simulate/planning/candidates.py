@@ -13,15 +13,16 @@ from typing import Any
 
 import numpy as np
 
+from goco_mpi.config.compatibility import follows_nodes
+from goco_mpi.config.keys import value_of
 from goco_mpi.config.layout import lay_out
-from goco_mpi.config.reading import parse_config
-from goco_mpi.config.schema import RunConfig, to_dict
+from goco_mpi.config.schema import NODE_KEYS, PlacementConfig, RecordConfig, RunConfig, StopConfig
 from goco_mpi.config.size_limits import MAX_SIMULATED_RANKS
 from goco_mpi.core import survival_odds
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.goco import momentum_of
-from goco_mpi.core.methods.options import schedule_keys
+from goco_mpi.core.methods.options import NeighborOptions, schedule_keys
 from goco_mpi.data.decisions import decide
 from goco_mpi.data.partition import check_shards
 from goco_mpi.data.problem import load_problem
@@ -30,6 +31,7 @@ from goco_mpi.linear.remaining_error import constant_loss
 from goco_mpi.pieces.sums import in_one_piece
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.simulate.planning.advice import EXACT, Candidate, Choice, Plan, describe
+from goco_mpi.simulate.planning.settings import ExperimentFile, settings_of_record, with_tables
 from goco_mpi.simulate.simulated_seconds import cost_model, simulate_in_time
 
 SCALES = (1.0, 0.3, 1.8)
@@ -63,6 +65,8 @@ class Planner:
         The target: a remaining error (F - F*) / (F_0 - F*) in (0, 1).
     progress : callable (str) -> None
         Called with the description of each candidate before its simulation.
+    file : ExperimentFile, optional
+        That of ``config``. Without it, the settings of a candidate replace whole tables.
 
     Raises
     ------
@@ -77,6 +81,7 @@ class Planner:
         cost: CostModel | None = None,
         gap: float = 0.01,
         progress: Callable[[str], None] = lambda candidate: None,
+        file: ExperimentFile | None = None,
     ) -> None:
         check_range("--ranks", n_workers, 2, MAX_SIMULATED_RANKS, "A plan is for several ranks.")
         if not 0.0 < gap < 1.0:
@@ -90,6 +95,7 @@ class Planner:
         self._n_workers = n_workers
         self._gap = gap
         self._progress = progress
+        self._file = file
         self._problem = load_problem(config)
         check_shards(config.data.shards or n_workers, self._problem.n_rows)
         self._measured = cost is not None
@@ -192,40 +198,62 @@ class Planner:
         limit = best * max_ratio if math.isfinite(best * max_ratio) else None
         rounds = self._config.rounds * MAX_ROUNDS_RATIO
         options = {} if choice.kind in EXACT else self._options(choice, scale)
-        settings = {
-            **Candidate(choice, options).settings(),
-            "rounds": rounds,
-            "stop": {"target_loss": self._target, "time_limit_s": limit},
-            "record": {"every": max(rounds // MAX_HISTORY_ROWS, 1), "optimum": False},
-        }
+        candidate = Candidate(choice, options, nodes=self._nodes(choice))
         try:
-            config = self._with(settings)
+            config = self._to_target(choice, self._with(candidate.settings()), rounds, limit)
             found = simulate_in_time(
                 config, self._n_workers, cost=self._cost, measured=self._measured, judged=False
             ).outcome
+            if (last := found.history[-1])["loss"] <= self._target:
+                return self._reached(candidate, float(last["wall_s"]), int(last["round"]))
         except (InputError, RunError) as error:
-            return Candidate(choice, options, reason=re.split("[:.] ", str(error))[0].rstrip("."))
-        last = found.history[-1]
-        if last["loss"] <= self._target:
-            return Candidate(choice, options, float(last["wall_s"]), int(last["round"]))
+            return dataclasses.replace(candidate, reason=re.split("[:.] ", str(error))[0].rstrip("."))
         if found.stopped_by == "time_limit_s":
-            return Candidate(choice, options, reason=f"stopped after {max_ratio:g} times the best time")
-        return Candidate(choice, options, reason=f"not within {rounds} rounds")
+            return dataclasses.replace(candidate, reason=f"stopped after {max_ratio:g} times the best time")
+        return dataclasses.replace(candidate, reason=f"not within {rounds} rounds")
+
+    def _to_target(self, choice: Choice, config: RunConfig, rounds: int, limit_s: float | None) -> RunConfig:
+        """Return a candidate's experiment with the ends of the plan in place of its own. It takes the same steps."""
+        keys = {
+            "rounds": rounds,
+            "stop": StopConfig(target_loss=self._target, time_limit_s=limit_s),
+            "record": RecordConfig(every=max(rounds // MAX_HISTORY_ROWS, 1), optimum=False),
+        }
+        return config.with_keys({**keys, "method.tolerance": None} if choice.gossips else keys)
+
+    def _reached(self, candidate: Candidate, seconds: float, rounds: int) -> Candidate:
+        """Return a candidate that has reached the target, with the settings for a run that gets as far."""
+        tolerance = self._with(candidate.settings()).method.tolerance
+        if candidate.choice.gossips and tolerance is not None and tolerance**2 > self._gap:
+            options = candidate.options | {"tolerance": math.sqrt(self._gap)}
+            candidate = dataclasses.replace(candidate, options=options)
+        settings = partial(settings_of_record, self._config) if self._file is None else self._file.settings
+        overrides = settings(candidate.settings(), rounds)
+        return dataclasses.replace(candidate, seconds=seconds, rounds=rounds, overrides=overrides)
 
     def _options(self, choice: Choice, scale: float) -> dict[str, Any]:
         """Return the options of the experiment's method that candidates keep."""
         method = self._config.method
         kept = {name: getattr(method, name) for name in ("learning_rate", "decay_rounds", "batch_size")}
         given = {name: value for name, value in kept.items() if value is not None} | schedule_keys(method)
-        if method.preconditioned:  # its learning rates mean nothing to an allreduce
-            given = {**given, "preconditioned": True} if choice.gossips else {}
+        if choice.gossips and isinstance(method, NeighborOptions):
+            given["preconditioned"] = method.preconditioned
+            given |= {name: value for name in ("average", "tolerance") if (value := getattr(method, name))}
+        elif method.preconditioned:  # its learning rates mean nothing to an allreduce
+            given = {}
         if choice.kind == "goco" and (momentum := momentum_of(method)):
             given["momentum"] = momentum
         return {**given, "learning_rate_scale": method.learning_rate_scale * scale}
 
+    def _nodes(self, choice: Choice) -> dict[str, Any]:
+        """Return the nodes that the file names, if the method uses them. A record has those of an earlier job."""
+        if self._file is None or not follows_nodes(choice.kind, PlacementConfig().kind):
+            return {}
+        return {key.partition(".")[2]: value for key in NODE_KEYS if (value := value_of(self._config, key))}
+
     def _with(self, settings: dict[str, Any]) -> RunConfig:
         """Return the config with some of its tables replaced."""
-        return parse_config({**to_dict(self._config), **settings})
+        return with_tables(self._config, settings)
 
     def _eligible(self, n_missing: int = 0) -> list[Candidate]:
         """Return the candidates that may be the result; their data survive the loss of ``n_missing`` workers."""
