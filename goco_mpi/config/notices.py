@@ -42,7 +42,8 @@ def notices(config: RunConfig, n_ranks: int, is_real: bool = False) -> list[str]
 def graph_notices(config: RunConfig, n_ranks: int, table: object = None) -> list[str]:
     """Return sentences if the graph is not what it seems. ``table`` is ``[topology]`` as a program has given it."""
     found = _shape_notices(config, n_ranks, table)
-    if config.topology.kind in ("edges", "matrix", "schedule") and config.placement.kind != "in_order":
+    has_order = config.data.partition != "iid" or not config.data.source  # a program lists its own shards
+    if config.topology.kind in ("edges", "matrix", "schedule") and has_order and config.placement.kind != "in_order":
         found.append("The shards lie on random ranks of your graph. For their order, set placement.kind = 'in_order'.")
     return found
 
