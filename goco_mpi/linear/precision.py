@@ -1,11 +1,13 @@
 """The tolerance at which the solver's error is far below the statistical error of a model.
 
-A model that `only_predicts` is fitted *approximately*, which saves most passes over its rows:
+The search for the penalty of a large classifier is *approximate*, which saves most passes over its rows:
 
 - The columns are not counted, as a table knows its categories.
 - The preconditioner has the smallest head, and the fits of the search share it and their slices.
 - Each of these fits begins at a guess, is very rough, and gets no last check. The penalty may lie between theirs.
 - All fits judge the coefficients of numbers by `goco_mpi.linear.bulk`, so that no outlier ends them early.
+
+Its last fit has the tolerance of any other model. A rough one would leave coefficients off by two standard errors.
 """
 
 import math
@@ -18,8 +20,6 @@ MANY_ROWS = 100_000
 """Rows from which data count as large: fewer digits then save much time, and so many give a precise score."""
 MAX_NUMBERS = 256
 """Features of an approximate problem that are no categories. They must all fit into the head of its preconditioner."""
-OF_PREDICTIONS = 1e-2
-"""The tolerance of a model that `only_predicts`. Its remaining error is about 1e-4 of its loss."""
 
 
 def of_coefficients(n_rows: float) -> float:
@@ -36,10 +36,10 @@ def of_coefficients(n_rows: float) -> float:
 
 
 def only_predicts(n_rows: float, starts: Sequence[int], classifies: bool, searches: bool) -> bool:
-    """Return whether a model is a classifier of a large table, whose categories are too many to read.
+    """Return whether a model is a classifier of a large table with many categories, whose search is approximate.
 
     ``starts`` has the first feature of each categorical column and the end of the last; it is empty for other data,
-    and for standardized ones. The noise in the choice of the penalty moves the coefficients more than a rough fit does.
+    and for standardized ones.
     """
     has_many_categories = len(starts) > 1 and starts[0] <= MAX_NUMBERS and starts[-1] > MAX_WHOLE
     return searches and classifies and n_rows >= MANY_ROWS and has_many_categories

@@ -1,6 +1,7 @@
-"""``method.tolerance = "auto"`` on any number of ranks: a large classifier ends early, and other fits do not."""
+"""``method.tolerance = "auto"`` on any number of ranks: a large classifier searches roughly, and ends precisely."""
 
 import functools
+import json
 from collections import Counter
 from pathlib import Path
 from unittest import mock
@@ -60,19 +61,30 @@ def features_of(frame):
     return sp.hstack([sp.csr_matrix(frame.filter(["amount"]).to_numpy(float)), words], "csr")
 
 
+def optimum(frame, l2):
+    """Return scikit-learn's model of all rows."""
+    return LogisticRegression(C=1.0 / (l2 * len(frame)), solver="newton-cg", tol=1e-10).fit(
+        features_of(frame), frame.label
+    )
+
+
 def least_objective(frame, l2):
-    """Return the objective of scikit-learn's model of all rows."""
-    x, y = features_of(frame), frame.label
-    model = LogisticRegression(C=1.0 / (l2 * len(y)), solver="newton-cg", tol=1e-10).fit(x, y)
-    return log_loss(y, model.predict_proba(x)) + 0.5 * l2 * (model.coef_**2).sum()
+    model = optimum(frame, l2)
+    return log_loss(frame.label, model.predict_proba(features_of(frame))) + 0.5 * l2 * (model.coef_**2).sum()
+
+
+def is_between(path):
+    """Return whether the chosen penalty is none of those that were tried, which shows an approximate search."""
+    return path["chosen"] not in path["values"][0]
 
 
 def sums_of(tables):
-    """Return the result of a run on one rank, and how often it takes each sum."""
+    """Return the result of a run on one rank, and how often it takes each sum before the fit to all rows."""
     sums, answer = Counter(), Computation.answer
 
     def counted(computation, value):
-        sums.update([computation.request.name] if isinstance(computation.request, Sum) else [])
+        if isinstance(computation.request, Sum) and "test scores" not in sums:
+            sums[computation.request.name] += 1
         answer(computation, value)
 
     with mock.patch.object(Computation, "answer", counted):
@@ -81,14 +93,14 @@ def sums_of(tables):
 
 @pytest.mark.variants("all")
 @pytest.mark.parametrize(("kind", "n_classes"), [("logistic", 2), ("softmax", 3)])
-def test_a_large_classifier_ends_near_the_optimum_in_fewer_sums(experiment, kind, n_classes):
+def test_a_large_classifier_searches_in_fewer_sums(experiment, kind, n_classes):
     tables = experiment(frame := clicks(n_classes=n_classes), kind)
     result, (alone, sums) = goco.train(tables), sums_of(tables)
     exact, all_sums = sums_of(tables | EXACT)
     assert result.success and result.path["chosen"] == pytest.approx(alone.path["chosen"], rel=0.1)
-    assert 0.0 < result.fun / least_objective(frame, result.path["chosen"]) - 1.0 < 3e-4
+    assert result.fun == pytest.approx(least_objective(frame, result.path["chosen"]), rel=1e-6)
     assert exact.path["chosen"] / 3 < result.path["chosen"] < exact.path["chosen"] * 3
-    assert sums["hessian"] == 1 and "counts" not in sums and sums["gradient"] < 0.7 * all_sums["gradient"]
+    assert sums["hessian"] == 1 and "counts" not in sums and sums["gradient"] < all_sums["gradient"]
 
 
 def with_outliers(size, share=0.001, offset=0.0, filled=1.0):
@@ -103,18 +115,35 @@ def with_outliers(size, share=0.001, offset=0.0, filled=1.0):
 @pytest.mark.parametrize("kind", [{}, {"share": 0.005}, {"offset": 100.0}, {"share": 0.003, "filled": 0.3}], ids=str)
 def test_outliers_do_not_end_a_fit_early(experiment, kind):
     result = goco.train(experiment(frame := with_outliers(99_999.0, **kind), scaled_penalty=False))
-    assert result.success and result.path["is_approximate"]
-    assert result.fun == pytest.approx(least_objective(frame, result.path["chosen"]), rel=1e-3)
+    assert result.success and is_between(result.path)
+    assert result.fun == pytest.approx(least_objective(frame, result.path["chosen"]), rel=1e-6)
     tame = goco.train(experiment(with_outliers(12.0, **kind), scaled_penalty=False) | EXACT)  # they have no loss either
     assert min(result.path["losses"][0][0]) == pytest.approx(min(tame.path["losses"][0][0]), rel=3e-3)
 
 
-def test_slow_fits_and_the_one_with_the_test_score_go_on_for_longer(experiment):
+def nested_clicks():
+    """Return a table on which the solver is slow, as each column refines the next one."""
     rng = np.random.default_rng(1)
     sites = pd.Series(rng.integers(2400, size=N_ROWS))
     scores = 2.0 * rng.normal(size=240)[sites // 10] + 0.3 * rng.normal(size=2400)[sites] + rng.logistic(size=N_ROWS)
     nested = pd.DataFrame({"site": sites, "user": sites // 2, "item": sites // 10}).map("v{}".format)
-    tables = experiment(nested.assign(label=(scores > 0.0).astype(int)))
+    return nested.assign(label=(scores > 0.0).astype(int))
+
+
+@pytest.mark.parametrize("keys", [{}, {"test_fraction": 0.0}], ids=["refit", "no test"])
+def test_saved_coefficients_are_within_a_tenth_of_their_errors(experiment, keys):
+    tables = experiment(frame := nested_clicks())
+    tables["data"] |= keys
+    path = goco.train(tables, out="run").path
+    x, model, expected = features_of(frame), goco.load_model("run"), optimum(frame, path["chosen"])
+    names = OneHotEncoder().fit(frame[["site", "user", "item"]]).get_feature_names_out()
+    found = pd.Series(model.coef_[0], model.encoding_.feature_names())[[name.replace("_", "=") for name in names]]
+    curvatures = x.T @ expected.predict_proba(x).prod(axis=1) + path["chosen"] * N_ROWS  # at least 1 / variance
+    assert is_between(path) and (np.abs(found - expected.coef_[0]) * np.sqrt(curvatures)).max() < 0.1
+
+
+def test_slow_fits_and_the_one_with_the_test_score_go_on_for_longer(experiment):
+    tables = experiment(nested_clicks())
     with mock.patch.object(short_search, "minimize", wraps=short_search.minimize) as fits:
         rough = goco.train(tables)
     np.testing.assert_allclose(rough.path["losses"], goco.train(tables | EXACT).path["losses"], rtol=0.03**2)
@@ -132,7 +161,7 @@ def test_only_a_table_of_categories_is_approximate(session, experiment, monkeypa
         tables["data"]["standardize"] = True
     else:
         monkeypatch.setattr("goco_mpi.linear.precision.MAX_NUMBERS", 0)
-    assert "is_approximate" not in goco.train(tables).path
+    assert not is_between(goco.train(tables).path)
 
 
 def test_a_tolerance_of_the_user_gives_the_optimum(experiment):
@@ -167,22 +196,25 @@ def test_the_penalty_is_the_minimum_of_a_parabola_and_is_reported_so(session, ex
         assert main(["report", "run", "--html", "page.html"]) == 0
         said = f"= {path['chosen']:g} between {path['fits']} values. The best of them, {values[1]:g}, had "
         said += f"log loss {best:.5g} on"
-        assert said in (printed := capsys.readouterr().out) and "For precise coefficients, set method.tol" in printed
+        assert said in (printed := capsys.readouterr().out) and "For precise coefficients" not in printed
         assert (replayed := replay(read_run(Path("run")))).agrees and replayed.tolerance < 1e-9
     session.barrier()
 
 
 @pytest.mark.variants("all")
-@pytest.mark.parametrize("keys", [{}, EXACT, {"rounds": 8}], ids=str)
-def test_each_summary_says_whether_the_coefficients_are_approximate(session, experiment, capsys, keys):
-    goco.train(experiment(clicks()) | keys, out="run")
+def test_each_summary_names_the_approximate_coefficients_of_a_stored_run(session, experiment, capsys):
+    """Up to release 0.6.0 the last fit was rough, too."""
+    goco.train(experiment(clicks()), out="run")
     if session.root:
+        record = json.loads(Path("run/run.json").read_text())
+        record["result"]["path"]["is_approximate"] = True
+        Path("run/run.json").write_text(json.dumps(record))
         for show in (lambda: print_result(Path("run")), lambda: main(["report", "run", "run"])):
             capsys.readouterr()
             show()
-            assert ("For precise coefficients" in capsys.readouterr().out) == (not keys)
+            assert "For precise coefficients" in capsys.readouterr().out
         main(["report", "run", "--coefficients=table.csv"])
-        assert ("For precise coefficients" in capsys.readouterr().err) == (not keys)
+        assert "For precise coefficients" in capsys.readouterr().err
     session.barrier()
 
 
@@ -214,6 +246,6 @@ def test_a_run_that_is_stopped_in_any_round_resumes(session, experiment):
         assert not goco.train(tables | {"rounds": rounds}, out=f"run{rounds}").success
         result = goco.train(tables, out=f"run{rounds}", resume=True)
         assert result.success and result.path["chosen"] == pytest.approx(whole.path["chosen"], rel=0.2)
-        assert result.fun == pytest.approx(least(result.path["chosen"]), rel=3e-4)
+        assert result.fun == pytest.approx(least(result.path["chosen"]), rel=1e-6)
         assert session.rank or replay(read_run(Path(f"run{rounds}"))).agrees
     session.barrier()
