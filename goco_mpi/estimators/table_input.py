@@ -89,7 +89,7 @@ def load_source(
         estimate = partial(estimated_size, config, 0, location)
         ranks.use(deal_for_files(ranks, ranks.holders.equal, location.n_bytes, estimate))
     placement = of_pieces(ranks.holders)
-    is_guess = not isinstance(source, Mapping)
+    is_guess = _is_guess(source)
     identifiers: Identifiers = "drop beside words" if is_guess else "keep"
 
     def divide(opened: Source, readers: Ranks) -> Samples:
@@ -117,6 +117,11 @@ def load_source(
     return rows, config.held_out_by
 
 
+def _is_guess(source: str | Path | Mapping[str, Any]) -> bool:
+    """Return whether the user leaves the choice of rows and columns to the fit."""
+    return not isinstance(source, Mapping) or source.keys() == {"source", "encoding"}
+
+
 def _keys(source: str | Path | Mapping[str, Any], target: str | None, keys: Mapping[str, Any]) -> DataConfig:
     if isinstance(source, Mapping):
         if other := [key for key in KEYS_OF_RUNS if key in source]:
@@ -124,7 +129,8 @@ def _keys(source: str | Path | Mapping[str, Any], target: str | None, keys: Mapp
         from goco_mpi.config.reading import notify_of_old_keys
 
         notify_of_old_keys({"data": source})
-        return keys_of_source("", target, **{**source, **keys, "source": str(source["source"])})
+        config = keys_of_source("", target, **{**source, **keys, "source": str(source["source"])})
+        return skipping_unlabelled(config) if _is_guess(source) else config
     return skipping_unlabelled(keys_of_source(str(source), target, **keys))
 
 

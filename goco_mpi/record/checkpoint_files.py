@@ -522,7 +522,7 @@ def check_same_experiment(
     read = recorded_config if kind == config.method.kind else readable_config
     before = flat(to_dict(read(recorded["config"]))) | {"method.kind": kind}
     now = flat(to_dict(with_rates(config)))
-    free = {"decided", *keys_of_other_meaning(recorded["config"])}
+    free = {"decided", "data.encoding", *keys_of_other_meaning(recorded["config"])}
     free |= {"placement.replication"} if has_one_solver(config) else set()
     if method_class(config.method.kind).has_standby_holders:  # the states of other methods belong to one placement
         free.update(NODE_KEYS)
