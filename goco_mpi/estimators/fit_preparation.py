@@ -47,7 +47,8 @@ def with_lacking_outcomes(prepared: Preparation, model: Any, data: FitInput, los
     if not is_unbounded(objective, loss.l1 + loss.l2, is_table=prepared.encoding is not None):
         return prepared
     counts = data.total("outcomes", lambda rows, _: value_counts(objective, rows, n_features))
-    return examined(prepared, counts, bool(model.fit_intercept), model.standard_errors is not None)
+    prepared = examined(prepared, counts, bool(model.fit_intercept), model.standard_errors is not None)
+    return replace(prepared, warning=None) if loss.l1 + loss.l2 else prepared  # any penalty gives a finite optimum
 
 
 def with_categories(prepared: Preparation, model: Any, data: FitInput, loss: LinearLoss) -> Preparation:

@@ -25,6 +25,7 @@ from goco_mpi.estimators.scorers import RowScorer, scorer_of
 from goco_mpi.linear.objectives import LeastSquares, LinearLoss
 from goco_mpi.linear.paths.folds import ListedFolds
 from goco_mpi.linear.paths.plan import PathPlan, PathScores
+from goco_mpi.linear.paths.range_check import settled_or_moved
 
 CRITERIA = {"r2": "r2", "neg_mean_squared_error": "loss", None: "r2"}
 
@@ -72,6 +73,7 @@ class RidgeCV(_RegressionChoice):
     Parameters
     ----------
     alphas : array_like
+        If the default values clearly miss the best one, others are tried, unless ``store_cv_results`` is set.
     scoring : str or scorer, optional
         None is minus the squared error, and R2 if ``cv`` is given. Other scores need all rows on each rank.
     gcv_mode, store_cv_results, alpha_per_target
@@ -127,16 +129,16 @@ class RidgeCV(_RegressionChoice):
             return super()._solve(data, losses)
         if self._has_own_folds(data) or isinstance(self.cv, float):
             raise ArgumentError("Several targets need the folds of scikit-learn. Pass a splitter, or fit each alone.")
-        self._ask_scikit_learn(
-            data, losses[0], None if self.cv is None else cast("ListedFolds", self._folds(data)).splits
-        )
+        splits = None if self.cv is None else cast("ListedFolds", self._folds(data)).splits
+        self._ask_scikit_learn(data, losses[0], checked_values("alphas", self.alphas), splits)
         chosen = [replace(losses[0], l2=alpha) for alpha in np.broadcast_to(self.alpha_, len(losses)).tolist()]
         self._prepared = data.preparation
         return LinearModel._solve(self, data, chosen)
 
     def _plan(self, data: FitInput, loss: LinearLoss, first: partial[PathPlan]) -> PathPlan:
-        strengths, _ = falling(checked_values("alphas", self.alphas))
+        strengths, _ = falling(alphas := checked_values("alphas", self.alphas))
         first = partial(first, l1_ratios=(0.0,), strengths=strengths, is_per_weight=False, name="alpha")
+        first = partial(first, is_default_range=np.array_equal(alphas, RidgeCV.alphas) and not self._stores_results)
         if self.cv is not None:
             return first(self._folds(data), **self._criterion(data, self.scoring, CRITERIA))
         plan = first(spread_folds(None), **self._criterion(data, self.scoring, CRITERIA | {None: "loss"}))
@@ -146,17 +148,22 @@ class RidgeCV(_RegressionChoice):
             self._stores_results or (strengths.all() and leave_one_out.is_affordable(data.whole(), len(strengths)))
         ):
             return plan
-        known = cast("PathScores", self._ask_scikit_learn(data, loss))
+        known = cast("PathScores", self._ask_scikit_learn(data, loss, alphas))
         if not np.isfinite(known.table("score")).any():  # a tiny penalty lets the model pass through all rows
             return plan
+        while not (moved := data.on_time.from_root(partial(settled_or_moved, known, plan))).is_scored:
+            known = cast("PathScores", self._ask_scikit_learn(data, loss, moved.strengths[0]))
+            known = replace(known, n_moves=moved.n_moves, first_loss=moved.first_loss)
         return replace(plan, folds=ListedFolds([(np.arange(0), np.arange(0))]), known=known)
 
-    def _ask_scikit_learn(self, data: FitInput, loss: LinearLoss, splits: Any = None) -> PathScores | None:
+    def _ask_scikit_learn(
+        self, data: FitInput, loss: LinearLoss, alphas: Array, splits: Any = None
+    ) -> PathScores | None:
         """Set the attributes of its choice, and return the scores if there is one target. Collective."""
 
         def choose() -> tuple[dict[str, Any], PathScores | None]:
             assert data.whole is not None
-            rows, alphas = data.whole(), checked_values("alphas", self.alphas)
+            rows = data.whole()
             scorer = None if self.scoring is None else RowScorer(scorer_of(self.scoring), rows, self._arguments)
             switches = {name: bool(getattr(self, name)) for name in ("fit_intercept", "alpha_per_target")}
             found, scores = leave_one_out.chosen_by_scikit_learn(
@@ -204,6 +211,7 @@ class _NetChoice(_RegressionChoice):
             l1_ratios=tuple(ratios.tolist()),
             strengths=strengths,
             depth=self.eps,
+            is_default_range=np.array_equal(strengths, _NetChoice.alphas) and self.eps == _NetChoice.eps,
             name="alpha",
             shown=lambda own: own / weight,
             range_key="eps or alphas" if isinstance(strengths, int) and self.eps and ratios.all() else "alphas",
@@ -238,7 +246,7 @@ class ElasticNetCV(_NetChoice):
         That number, as it is named up to scikit-learn 1.8.
     eps : float or None
         The last of these values for an L1 penalty, relative to the first. None: the range follows from the data, and
-        moves if it misses the best value.
+        moves if it misses the best value. With the default ``alphas`` and ``eps``, it moves after a clear miss.
     positive : bool
     precompute, selection, copy_X
         Not used.

@@ -42,11 +42,11 @@ class Preparation:
     offset_arrays : ndarray of str or None
         ``'offset'``, ``'exposure'`` or both, if a fit got them as numbers. ``encoding`` names those that were columns.
     warning : ndarray of str, shape (), or None
-        Names the values whose rows have no events, or lack a class, if the penalty is too weak for them.
+        Names the values whose rows have no events, or lack a class, if there is no penalty.
     category_starts : ndarray or None
         For a table with categories: the first feature of each categorical column, and the end of the last one.
     category_counts : ndarray or None
-        If a value of the ``warning`` is a category: the rows of each feature by outcome.
+        If a category lacks an outcome and the penalty is weak: the rows of each feature by outcome.
     category_sizes : ndarray of shape (n_features,), or None
         With standard errors, bins or groups: the training rows of each category.
     sizes_are_rows : ndarray of bool, shape (), or None

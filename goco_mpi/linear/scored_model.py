@@ -84,7 +84,7 @@ def is_weak(problem: Problem) -> bool:
     penalty, settings, place = objective.penalty, objective.settings, feature * objective.n_outputs
     scale = 1.0 if settings is None or settings.scales is None else settings.scales[feature]
     strength = penalty.l2[place] / scale**2 + (0.0 if penalty.l1 is None else penalty.l1[place] / scale)
-    return is_unbounded(objective, round(float(strength) / objective.unit_weight, 12), is_table=True)
+    return is_unbounded(objective, float(strength) / objective.unit_weight, is_table=True)
 
 
 def _rows_of_categories(problem: Problem, prepared: Preparation, by_outcome: bool) -> Sums[tuple[Array, Array]]:

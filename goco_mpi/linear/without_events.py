@@ -17,8 +17,10 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives import Objective, WeightedRows
 from goco_mpi.linear.objectives.features import entries_of
 
-WEAK_PENALTY = 0.1
-"""Strength beside the sum of the losses below which a penalty does not hold such a coefficient back: C above 10."""
+WEAK_PENALTY = 0.1 * (1.0 - 1e-6)
+"""Strength beside the sum of the losses below which a penalty does not hold such a coefficient back: C above 10.
+
+The border lies between the round values that users give, so that the rounding errors of a strength do not decide."""
 
 
 def n_outcomes(objective: Objective) -> int:
@@ -34,7 +36,7 @@ def outcomes_of(objective: Objective, rows: WeightedRows) -> NDArray[np.intp]:
 
 
 def is_unbounded(objective: Objective, strength: float, is_table: bool) -> bool:
-    """Return whether a value without events is a fault, given the ``strength`` of both penalties together.
+    """Return whether values without events need care, given the ``strength`` of both penalties together.
 
     Other data than tables have no new values. They only lack an optimum without any penalty.
     """

@@ -33,7 +33,6 @@ def check(rates):
     ("model", "kind"),
     [
         (PoissonRegressor(alpha=0.0), "poisson"),
-        (PoissonRegressor(alpha=1e-11), "poisson"),
         (TweedieRegressor(alpha=0.0, power=1.5), "tweedie"),
     ],
 )
@@ -55,6 +54,10 @@ def test_a_value_that_lacks_a_class_is_named(n_classes):
     assert (found[:4].min(axis=0) < found[4]).all()
     assert (found[4] < found[:4].max(axis=0)).all()
     assert found[6, 0] > 0.9999
+
+
+def test_a_weak_penalty_gives_new_values_a_usual_rate_without_a_warning():
+    check(PoissonRegressor(alpha=1e-11).fit(X, TABLE.y, **NAMES).predict(NEW))
 
 
 def test_a_usual_penalty_keeps_the_optimum_without_a_warning():

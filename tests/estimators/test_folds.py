@@ -62,8 +62,7 @@ def test_table_of_counts_gives_the_rates_of_its_cells(distributed):
     rates, cells = np.array([0.1, 0.5, 0.8, 0.3, 0.9]), np.eye(5)
     table = np.r_[cells, cells], np.repeat([1, 0], 5), np.round(1000 * np.r_[rates, 1.0 - rates])
     model = goco.LogisticRegressionCV(Cs=3, distributed=distributed)
-    with pytest.warns(ConvergenceWarning, match="taken for counts.*weights_are_counts"):
-        np.testing.assert_allclose(model.fit(*table).predict_proba(cells)[:, 1], rates, atol=0.01)
+    np.testing.assert_allclose(model.fit(*table).predict_proba(cells)[:, 1], rates, atol=0.01)
     with pytest.warns(ConvergenceWarning, match="may be counts"):
         model.fit(*table[:2], table[2] / 7.0)
     model.set_params(weights_are_counts=True, cv=3).fit(*table)

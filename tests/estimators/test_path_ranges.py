@@ -4,6 +4,7 @@ import numpy as np
 import pandas as pd
 import pytest
 from sklearn import clone, linear_model
+from sklearn.datasets import load_diabetes
 from sklearn.exceptions import ConvergenceWarning
 
 import goco_mpi as goco
@@ -44,13 +45,33 @@ def test_free_path_goes_on_behind_a_flat_end(name, ratio):
     [
         (goco.LassoCV(alphas=5, cv=2), HIDDEN["small unit"], "weaker penalties with eps or alphas"),
         (goco.LogisticRegressionCV(Cs=3, cv=2), HIDDEN["small unit"], "weaker penalties with Cs"),
-        (goco.RidgeCV(cv=2), 1e5 * Z, "stronger penalties with alphas"),
-        (goco.RidgeCV(), HIDDEN["small unit"], "weaker penalties with alphas"),
+        (goco.RidgeCV([1.0, 2.0, 10.0], cv=2), 1e5 * Z, "stronger penalties with alphas"),
+        (goco.RidgeCV([0.1, 10.0]), HIDDEN["small unit"], "weaker penalties with alphas"),
     ],
 )
 def test_fixed_path_with_a_flat_end_names_its_parameter(model, x, advice):
     with pytest.warns(ConvergenceWarning, match=f"beyond the end of the path.*{advice}"):
         model.fit(x, Y > 0.0)
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("model", [goco.RidgeCV(), goco.RidgeCV(cv=2), goco.LassoCV(cv=2)], ids=repr)
+def test_default_range_moves_to_a_column_in_small_units(model):
+    x = HIDDEN["small unit"]
+    assert model.fit(x, Y).score(x, Y) > linear_model.LinearRegression().fit(Z[:, :1], Y).score(Z[:, :1], Y) - 0.01
+
+
+def test_default_range_moves_to_the_strong_penalty_of_wide_data():
+    x = 10.0 * np.random.default_rng(0).normal(size=(100, 60))
+    y = 0.05 * x[:, 0] + NOISE[:100]
+    expected = linear_model.RidgeCV(np.geomspace(0.1, 1e8, 100)).fit(x, y).best_score_
+    assert linear_model.RidgeCV().fit(x, y).best_score_ < 1.5 * expected
+    assert goco.RidgeCV().fit(x, y).best_score_ == pytest.approx(expected, rel=0.02)
+
+
+def test_default_range_near_the_best_penalty_stays_without_a_warning():
+    x, y = load_diabetes(return_X_y=True)
+    assert goco.RidgeCV().fit(x, y).alpha_ == linear_model.RidgeCV().fit(x, y).alpha_ == 0.1
 
 
 @pytest.mark.medium

@@ -6,6 +6,8 @@ from unittest import mock
 import numpy as np
 import pandas as pd
 import pytest
+from sklearn.linear_model import LogisticRegression
+from sklearn.preprocessing import OneHotEncoder
 
 import goco_mpi as goco
 from goco_mpi.cli.main import main
@@ -211,7 +213,8 @@ def test_a_chosen_penalty_is_as_weak_as_a_fixed_one(session, trained, weight, l1
     model, path = {"kind": "poisson", "l1": l1}, {"penalty": "l2", "weights_are_counts": False, "folds": 2}
     goco.train({"data": data, "model": model | {"l2": strength}}, out="fixed")
     found = goco.train({"data": data, "model": model, "path": path | {"values": [strength]}}, out="path")
-    assert ("have no events" in found.message) == is_weak
+    with np.load("path/preparation.npz") as stored:
+        assert ("category_groups" in stored) == is_weak and "have no events" not in found.message
     np.testing.assert_allclose(*(goco.load_model(one).predict(NEW_POSTCODES) for one in ("path", "fixed")), rtol=1e-5)
 
 
@@ -225,14 +228,19 @@ def test_a_chosen_penalty_gives_the_model_of_a_fixed_one_beside_a_value_without_
 
 
 @pytest.mark.medium
-def test_a_chosen_penalty_on_the_border_of_weak_ones_is_adjusted_if_it_warns():
-    """The two parts of this penalty add up to just below 0.1."""
+@pytest.mark.filterwarnings("error:Some values")
+@pytest.mark.parametrize("ratio", [0.3, 0.5])
+def test_rounding_does_not_make_the_penalty_of_c_10_a_weak_one(ratio):
+    """With the ratio 0.3, its two parts add up to just below 0.1. A new value keeps the coefficient 0."""
     rows, y = postcodes().drop(columns="y"), postcodes().y > 0
-    models = goco.LogisticRegressionCV(Cs=[10], l1_ratios=[0.3], cv=2), goco.LogisticRegression(C=10, l1_ratio=0.3)
-    for model in models:
-        with pytest.warns(Warning, match="lack a class"):
-            model.fit(rows, y)
-    np.testing.assert_allclose(*(means(model, NEW_POSTCODES) for model in models), rtol=1e-3)
+    encoder = OneHotEncoder(handle_unknown="ignore").fit(rows)
+    expected = LogisticRegression(C=10, l1_ratio=ratio, solver="saga", tol=1e-7, max_iter=10**5, random_state=0)
+    expected = expected.fit(encoder.transform(rows), y).predict_proba(encoder.transform(NEW_POSTCODES[list(rows)]))
+    for model in (
+        goco.LogisticRegressionCV(Cs=[10], l1_ratios=[ratio], cv=2),
+        goco.LogisticRegression(C=10, l1_ratio=ratio),
+    ):
+        np.testing.assert_allclose(model.fit(rows, y).predict_proba(NEW_POSTCODES), expected, rtol=1e-3)
 
 
 @pytest.mark.medium

@@ -151,8 +151,7 @@ def treatment_of_weights(problem: Problem, plan: PathPlan) -> Sums[tuple[bool, t
     if verdict == "no":
         return False, ()
     if verdict == "yes" and not (isinstance(plan.folds, ListedFolds) and plan.folds.are_given):
-        text = f"The weights are taken for counts, and divided among the folds. Set {key} to confirm or change that."
-        return True, (text, *of_tests)
+        return True, of_tests
     text = f"The weights may be counts, which mislead folds of whole rows. Set {key} to say whether they are."
     return False, (text, *of_tests)
 

@@ -31,7 +31,7 @@ def with_probes(scores: PathScores) -> PathScores:
     if scores.landmarks is None or len(strengths) < 2:
         return scores
     (usual, free), probes = scores.landmarks[scores.best()[0]].tolist(), []
-    falling, is_flat = _falling_end(scores), losses <= (1.0 + FLAT) * losses.min()
+    falling, is_flat = _falling_end(scores, CLEAR_GAIN), losses <= (1.0 + FLAT) * losses.min()
     is_worth_a_fit = strengths[-1] > 10.0 * free or (is_flat[-1] and strengths[-1] and len(strengths) >= MIN_STRENGTHS)
     if is_worth_a_fit and falling != "weaker":
         probes.append(min(0.1 * free, float(strengths[-1]) / FURTHER))
@@ -54,11 +54,15 @@ def after_probe(scores: PathScores, loss: float) -> PathScores:
 def settled_or_moved(scores: PathScores, plan: PathPlan) -> PathScores:
     """Return a probed path as the last one; or the next one without fits, if the data decide about its range."""
     (ratio, _), n = scores.best(), scores.shape[2]
-    can_move = plan.has_free_range(ratio) and n >= MIN_STRENGTHS and scores.n_moves < MAX_MOVES
-    if not can_move or (ends := _better_ends(scores)) is None:
+    if plan.has_free_range(ratio):
+        can_move = n >= MIN_STRENGTHS
+    else:
+        has_missed = scores.n_moves > 0 or scores.better is not None or bool(_falling_end(scores, CLEAR_GAIN))
+        can_move = plan.is_default_range and has_missed
+    if not can_move or scores.n_moves >= MAX_MOVES or (ends := _better_ends(scores)) is None:
         return replace(scores, is_settled=True)
-    strengths = scores.strengths.copy()
-    strengths[ratio] = np.geomspace(*ends, n)
+    strengths = scores.strengths.copy() if n >= MIN_STRENGTHS else np.empty((1, MIN_STRENGTHS))
+    strengths[ratio] = np.geomspace(*ends, strengths.shape[1])
     scores = replace(scores, n_moves=scores.n_moves + 1, first_loss=_first_loss(scores))
     return replace(scores, strengths=strengths, fits=(), better=None)
 
@@ -74,7 +78,7 @@ def doubts(scores: PathScores, plan: PathPlan) -> list[str]:
             f"The score is not defined on {np.count_nonzero(~is_scored)} of {len(is_scored)} folds, which may have too "
             f"few rows or only one target. {decides}. Use fewer folds, or another scoring."
         )
-    further, better = _falling_end(scores), scores.better
+    further, better = _falling_end(scores, CLEAR_GAIN), scores.better
     if better is not None and further != (side := "weaker" if better < strengths[0] else "stronger"):
         value, further = plan.shown(np.array(better)), side
         cause = f"The best {plan.name} is beyond the end of the path: {value:.3g} has a lower held-out loss."
@@ -98,14 +102,19 @@ def _first_loss(scores: PathScores) -> float:
     return scores.first_loss or float(_curve(scores)[1][0])
 
 
-def _falling_end(scores: PathScores) -> str:
-    """Return ``'weaker'`` or ``'stronger'`` if the path should have gone on in that direction, and otherwise ''."""
+def _falling_end(scores: PathScores, per_decade: float = 0.0) -> str:
+    """Return ``'weaker'`` or ``'stronger'`` if the path should have gone on in that direction, and otherwise ''.
+
+    The loss must also fall by a part ``per_decade``, which is a factor of 10 on the strength.
+    """
     strengths, losses, best = _curve(scores)
     has_features = scores.table("n_nonzero")[:, *scores.best()].any()
     if len(strengths) < 2 or 0 < best < len(strengths) - 1 or not (has_features and strengths[best]):
         return ""
     fall = losses[-2 if best else 1] - losses[best]
-    if not fall > max(STILL_FALLING * losses[best], NEGLIGIBLE * _first_loss(scores)):
+    stronger, weaker = strengths[-2:] if best else strengths[:2]
+    least = max(STILL_FALLING, -per_decade * np.log10(max(weaker / stronger, 0.1)))
+    if not fall > max(least * losses[best], NEGLIGIBLE * _first_loss(scores)):
         return ""
     return "weaker" if best else "stronger"
 

@@ -192,6 +192,8 @@ class SumEngine(Engine):
         """Return the outcome with the path and the covariance. A chosen penalty is not judged for overfitting."""
         prepared = self.problem.local.preparation
         overfitting = outcome.overfitting if path is None else None
+        if prepared is not None and strength_of(path):  # any penalty gives values without events a finite optimum
+            prepared = dataclasses.replace(prepared, warning=None)
         if prepared is not None and covariance is not None:
             prepared = covariance.stored_in(prepared, self.config.data.intercept)
         return dataclasses.replace(outcome, path=path, preparation=prepared, overfitting=overfitting)
