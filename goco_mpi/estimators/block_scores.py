@@ -17,7 +17,7 @@ from goco_mpi.data.new_samples import NewRows
 from goco_mpi.errors import InputError
 from goco_mpi.estimators.trained_model import TrainedModel
 from goco_mpi.linear.ranking import Points, Quantiles, Ranking
-from goco_mpi.linear.scores import Spread, best_constant, joined, loss_of_constant, spread_of
+from goco_mpi.linear.scores import ScoreSums, Spread, best_constant, joined, loss_of_constant, spread_of
 
 AUC_TOLERANCE = 1e-4
 """Error of the AUC from which its bound is reported."""
@@ -37,46 +37,47 @@ class Scores:
 
 
 class _Sums(ABC):
-    """The counts that all scores have."""
+    """The sums that all models have."""
 
     def __init__(self, model: TrainedModel) -> None:
         self._model = model
 
     def begin(self) -> None:
         """Forget all rows."""
-        self._n_rows, self._weight, self._loss, self._is_weighted, self._has_offsets = 0, 0.0, 0.0, False, False
+        self._sums, self._is_weighted, self._has_offsets = ScoreSums(), False, False
 
     def compute(self, rows: NewRows) -> Any:
         """Return the sums of a block."""
-        parts = list(_counted(self._model, rows, self._sums))
-        return rows.weights is not None, rows.offsets is not None, parts
+        sums = ScoreSums()
+        summaries = [self._summary(sums, *part) for part in _counted(self._model, rows)]
+        return rows.weights is not None, rows.offsets is not None, sums, summaries
 
     def take(self, result: Any) -> None:
         """Add the sums of the next block."""
-        self._is_weighted, self._has_offsets, parts = result
-        for n_rows, weight, loss, *others in parts:
-            self._n_rows, self._weight, self._loss = self._n_rows + n_rows, self._weight + weight, self._loss + loss
-            self._add(*others)
+        self._is_weighted, self._has_offsets, sums, summaries = result
+        self._sums.values += sums.values
+        for summary in summaries:
+            self._add(summary)
 
     def check(self) -> None:
         """Raise an InputError if no row has counted."""
-        if not self._n_rows:
+        if not self._sums.n_rows:
             raise InputError("goco score needs a row whose weight and exposure are above 0. Got none.")
 
     @abstractmethod
-    def _sums(self, outputs: Array, targets: Array, weights: Array, offsets: Array | None) -> tuple[Any, ...]:
-        """Return the number of some rows, their weight, their loss, and the arguments of `_add`."""
+    def _summary(self, sums: ScoreSums, outputs: Array, targets: Array, weights: Array, offsets: Array | None) -> Any:
+        """Add some rows to the ``sums``, and return the facts about them that are no sums."""
 
     @abstractmethod
-    def _add(self, *sums: Any) -> None:
-        """Add the further results of `_sums`."""
+    def _add(self, summary: Any) -> None:
+        """Add a `_summary`."""
 
     def _result(self, model: dict[str, float], baseline: dict[str, float], text: str, notices: list[str]) -> Scores:
-        return Scores(self._n_rows, self._weight, self._is_weighted, model, baseline, text, notices)
+        return Scores(self._sums.n_rows, self._sums.weight, self._is_weighted, model, baseline, text, notices)
 
 
-def _counted(model: TrainedModel, rows: NewRows, sums: Any) -> Iterator[Any]:
-    """Yield the ``sums`` of parts of a block, without the rows whose weight or exposure is 0."""
+def _counted(model: TrainedModel, rows: NewRows) -> Iterator[tuple[Array, Array, Array, Array | None]]:
+    """Yield outputs, targets, weights and offsets in parts, without the rows whose weight or exposure is 0."""
     features, targets, offsets = rows.features, np.asarray(rows.targets), rows.offsets
     weights = np.ones(len(targets)) if rows.weights is None else rows.weights
     counts = weights > 0.0
@@ -88,7 +89,7 @@ def _counted(model: TrainedModel, rows: NewRows, sums: Any) -> Iterator[Any]:
         features, targets, weights = features[counts], targets[counts], weights[counts]
         offsets = None if offsets is None else offsets[counts]
     for part, outputs in model.outputs(features, offsets, keep_ties=True):
-        yield sums(outputs, targets[part], weights[part], None if offsets is None else offsets[part])
+        yield outputs, targets[part], weights[part], None if offsets is None else offsets[part]
 
 
 class RegressionScores(_Sums):
@@ -99,23 +100,22 @@ class RegressionScores(_Sums):
         super().begin()
         self._spread = Spread()
 
-    def _sums(self, outputs: Array, targets: Array, weights: Array, offsets: Array | None) -> tuple[Any, ...]:
+    def _summary(self, sums: ScoreSums, outputs: Array, targets: Array, weights: Array, offsets: Array | None) -> Any:
         loss = self._model.loss
         if error := loss.target_error(targets):
             raise InputError(f"The targets of a model of the kind '{loss.name}' {error} Leave out these samples.")
-        with np.errstate(over="ignore", invalid="ignore"):
-            total = float((weights * loss.losses(outputs, targets)).sum())
-        return len(targets), float(weights.sum()), total, spread_of(loss, targets, weights, offsets)
+        sums.add(loss, outputs, targets, weights)
+        return spread_of(loss, targets, weights, offsets)
 
-    def _add(self, *sums: Any) -> None:
-        self._spread = joined(self._model.loss, [self._spread, *sums])
+    def _add(self, summary: Spread) -> None:
+        self._spread = joined(self._model.loss, [self._spread, summary])
 
     def scores(self) -> Scores:
         """Return the scores of all rows."""
         loss, notices = self._model.loss, []
-        name, constant = loss.score_name.lower(), loss_of_constant(loss, self._spread)
-        explained = 1.0 - self._loss / constant if constant > 0.0 else math.nan
-        if not math.isfinite(self._loss):
+        name, constant = loss.score_name.lower(), loss_of_constant(loss, self._spread) / self._sums.weight
+        explained = 1.0 - self._sums.loss / constant if constant > 0.0 else math.nan
+        if not math.isfinite(self._sums.loss):
             notices.append("the deviance is not finite: some predictions are too large, or out of the targets' range.")
         elif math.isnan(explained):
             reason = "goco score has no baseline for this loss" if math.isnan(constant) else "a constant fits all rows"
@@ -126,8 +126,8 @@ class RegressionScores(_Sums):
             baseline += ", fitted to these rows"
         deviance = "the mean squared error" if loss.quadratic else "the mean of all rows"
         return self._result(
-            {"deviance": 2.0 * self._loss / self._weight, name: explained},
-            {"deviance": 2.0 * constant / self._weight, name: 0.0 if constant > 0.0 else math.nan},
+            {"deviance": 2.0 * self._sums.loss, name: explained},
+            {"deviance": 2.0 * constant, name: 0.0 if constant > 0.0 else math.nan},
             f"The baseline predicts {baseline}. The deviance is {deviance}.",
             notices,
         )
@@ -140,23 +140,17 @@ class ClassScores(_Sums):
         """Forget all rows."""
         super().begin()
         n_classes = len(self._model.labels)
-        self._right, self._totals = 0.0, np.zeros(n_classes)
+        self._totals = np.zeros(n_classes)
         self._scores, self._offsets = Quantiles(n_classes), Quantiles(n_classes)
 
-    def _sums(self, outputs: Array, targets: Array, weights: Array, offsets: Array | None) -> tuple[Any, ...]:
+    def _summary(self, sums: ScoreSums, outputs: Array, targets: Array, weights: Array, offsets: Array | None) -> Any:
         classes = targets.astype(np.intp)
-        right = float(weights[self._model.classes(outputs) == classes].sum())
-        if outputs.ndim == 1:
-            losses, scores = self._model.loss.losses(outputs, 2.0 * targets - 1.0), outputs
-        else:
-            losses = self._model.loss.losses(outputs, targets)
-            scores = self._model.probabilities(outputs)[np.arange(len(classes)), classes]
-        loss = float((weights * losses).sum())
-        return len(classes), float(weights.sum()), loss, right, Points(classes, scores, weights), offsets
+        sums.add(self._model.loss, outputs, 2.0 * targets - 1.0 if outputs.ndim == 1 else targets, weights)
+        scores = outputs if outputs.ndim == 1 else self._model.probabilities(outputs)[np.arange(len(classes)), classes]
+        return Points(classes, scores, weights), offsets
 
-    def _add(self, *sums: Any) -> None:
-        right, points, offsets = sums
-        self._right += right
+    def _add(self, summary: tuple[Points, Array | None]) -> None:
+        points, offsets = summary
         self._totals += np.bincount(points.classes, points.weights, len(self._totals))
         self._scores.add(points)
         if offsets is not None:
@@ -187,7 +181,7 @@ class ClassScores(_Sums):
                 baseline, text = self._of_offsets(), "The baseline is a constant plus the offset, fitted to these rows."
         if error > AUC_TOLERANCE:
             notices.append(f"with so many rows and classes, the AUC may be wrong by up to {error:.2g}.")
-        model = {"log_loss": self._loss / self._weight, "auc": auc, "accuracy": self._right / self._weight}
+        model = {"log_loss": self._sums.loss, "auc": auc, "accuracy": self._sums.accuracy}
         return self._result(model, baseline, text, notices)
 
     def _of_offsets(self) -> dict[str, float]:
@@ -195,12 +189,9 @@ class ClassScores(_Sums):
         ranking, loss = self._offsets.ranking(), self._model.loss
         classes, offsets, weights = ranking.points
         signs = 2.0 * classes - 1.0
-        outputs = best_constant(loss, signs, weights, offsets)
-        return {
-            "log_loss": float(np.average(loss.losses(outputs, signs), weights=weights)),
-            "auc": ranking.auc_of_two(),
-            "accuracy": float(np.average(self._model.classes(outputs) == classes, weights=weights)),
-        }
+        sums = ScoreSums()
+        sums.add(loss, best_constant(loss, signs, weights, offsets), signs, weights)
+        return {"log_loss": sums.loss, "auc": ranking.auc_of_two(), "accuracy": sums.accuracy}
 
 
 class ClassWins:
@@ -215,13 +206,13 @@ class ClassWins:
 
     def compute(self, rows: NewRows) -> Any:
         """Return the sums of a block."""
-        return sum(_counted(self._model, rows, self._sums))
+        return sum(self._sums(*part[:3]) for part in _counted(self._model, rows))
 
     def take(self, result: Any) -> None:
         """Add the sums of the next block."""
         self._totals += result
 
-    def _sums(self, outputs: Array, targets: Array, weights: Array, offsets: Array | None) -> Array:
+    def _sums(self, outputs: Array, targets: Array, weights: Array) -> Array:
         others = weights[:, None] * (targets[:, None] != self._classes)
         above = self._ranking.above(self._classes, self._model.probabilities(outputs))
         return np.stack([others.sum(axis=0), (others * above).sum(axis=0)])

@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives import Objective, WeightedRows
-from goco_mpi.linear.scores import intercept_beside_offsets
+from goco_mpi.linear.scores import ScoreSums, intercept_beside_offsets
 from goco_mpi.pieces.sums import Sum, Sums, agreed
 
 KEPT = 0.7
@@ -88,14 +88,14 @@ def scores_of(objective: Objective, rows_of: Callable[[int], WeightedRows], para
         return np.array([weights.sum(), offsets is not None, *classes])
 
     def comparison(piece: int) -> Array:
-        rows, sums = rows_of(piece), np.zeros(8)
+        rows, sums = rows_of(piece), np.zeros((4, len(ScoreSums().values)))
         for block, outputs in _outputs(objective, rows, params):
             sums += vectors.total(partial(comparison_of, rows), range(block.start, block.stop), outputs)
-        return sums
+        return sums.ravel()
 
     def comparison_of(rows: WeightedRows, numbers: range, outputs: Array) -> Array:
         counted = np.flatnonzero(rows.weights[numbers.start : numbers.stop])
-        return np.array(_sums(objective, outputs[counted], constant, means[0], rows, numbers.start + counted))
+        return _sums(objective, outputs[counted], constant, means[0], rows, numbers.start + counted)
 
     total = yield from agreed((yield Sum("test outcomes", outcomes, 0.01)))
     if not (weight := float(total[0])):
@@ -106,19 +106,21 @@ def scores_of(objective: Objective, rows_of: Callable[[int], WeightedRows], para
     else:
         constant = yield from agreed(_constant(objective, means))
 
-    n_rows, *sums = (yield Sum("test scores", comparison, 0.5)).tolist()
-    loss, cautious_loss, constant_loss, squares, right, right_by_constant, variance = (one / weight for one in sums)
+    *of_models, spreads = (yield Sum("test scores", comparison, 0.5)).reshape(4, -1)
+    model, cautious, by_constant = map(ScoreSums, of_models)
+    n_rows, loss, cautious_loss, constant_loss = model.n_rows, model.loss, cautious.loss, by_constant.loss
+    squares, variance = (spreads[:2] / weight).tolist()
     gain = loss - cautious_loss
     error = math.sqrt(max(squares / weight - gain * gain / n_rows, 0.0))  # a power would raise an OverflowError
     score: float | None
     baseline: float | None
     if not objective.is_regression:
-        score, baseline = right, right_by_constant if has_offsets and means.all() else float(means.max())
+        score, baseline = model.accuracy, by_constant.accuracy if has_offsets and means.all() else float(means.max())
     elif constant_loss > 0.0 and (variance > (ROUNDING * means[0]) ** 2 or (has_offsets and means[0])):
         score, baseline = 1.0 - loss / constant_loss, 0.0
     else:
         score = baseline = None
-    return (yield from agreed(ModelScores(round(n_rows), score, baseline, loss, cautious_loss, constant_loss, error)))
+    return (yield from agreed(ModelScores(n_rows, score, baseline, loss, cautious_loss, constant_loss, error)))
 
 
 def _constant(objective: Objective, means: Array) -> Array:
@@ -141,13 +143,13 @@ def _outputs(objective: Objective, rows: WeightedRows, params: Array) -> Iterato
 
 def _sums(
     objective: Objective, outputs: Array, constant: Array, mean: float, rows: WeightedRows, counted: NDArray[np.intp]
-) -> list[float]:
-    """Return the terms of `scores_of` for some rows, in the order in which it names them."""
+) -> Array:
+    """Return a row with the `ScoreSums` of each model of `scores_of`, and one with its two sums of squares."""
     weights, targets, offsets = rows.weights[counted], rows.targets[counted], rows.offsets_of(counted)
-    models = [outputs, constant + KEPT * (outputs - constant), np.broadcast_to(constant, outputs.shape)]
-    models = [objective.shaped(one if offsets is None else one + offsets[:, None]) for one in models]
-    losses = [weights * objective.losses(one, targets) for one in models]
-    sums = [len(weights), *map(np.sum, losses), np.square(losses[0] - losses[1]).sum()]
-    if objective.is_regression:
-        return [*sums, 0.0, 0.0, float(weights @ np.square(targets - mean))]
-    return [*sums, *(weights @ np.asarray(objective._scores(one, targets)) for one in models[::2]), 0.0]
+    models = outputs, constant + KEPT * (outputs - constant), np.broadcast_to(constant, outputs.shape)
+    sums, losses = np.zeros((4, len(ScoreSums().values))), []
+    for values, own in zip(sums, models, strict=False):
+        own = objective.shaped(own if offsets is None else own + offsets[:, None])
+        losses.append(ScoreSums(values).add(objective, own, targets, weights))
+    sums[-1, :2] = np.square(losses[0] - losses[1]).sum(), weights @ np.square(targets - mean)
+    return sums

@@ -1,4 +1,4 @@
-"""Compute the predicted class of a row, and the baseline of a score: the best constant plus the offsets.
+"""Add up the scores of a model, and compute their baseline: the best constant plus the offsets.
 
 `best_constant` needs the rows in memory. A `Spread` gives its loss from one pass over rows that come in parts.
 """
@@ -31,6 +31,45 @@ def predicted_classes(outputs: Array) -> NDArray[np.intp]:
     ([0, 0, 1], [1])
     """
     return (outputs > 0.0).astype(np.intp) if outputs.ndim == 1 else outputs.argmax(axis=1)
+
+
+class ScoreSums:
+    """The sums of one model over blocks of rows, for the scores of tests, folds and ``goco score``.
+
+    The ``values`` of blocks, pieces and ranks add up to those of all rows.
+    """
+
+    def __init__(self, values: Array | None = None) -> None:
+        self.values = np.zeros(4) if values is None else values
+
+    def add(self, objective: Objective, outputs: Array, targets: Array, weights: Array) -> Array:
+        """Add rows with weights above 0, and return their weighted losses. The ``outputs`` include the offsets."""
+        with np.errstate(over="ignore", invalid="ignore"):
+            losses, right = weights * objective.losses(outputs, targets), 0.0
+            if not objective.is_regression:
+                right = weights[predicted_classes(outputs) == np.maximum(targets, 0.0)].sum()
+            self.values += len(weights), weights.sum(), losses.sum(), right
+        return losses
+
+    @property
+    def n_rows(self) -> int:
+        """The number of the rows."""
+        return round(self.values[0])
+
+    @property
+    def weight(self) -> float:
+        """The sum of their weights."""
+        return float(self.values[1])
+
+    @property
+    def loss(self) -> float:
+        """The mean loss."""
+        return float(self.values[2]) / self.weight
+
+    @property
+    def accuracy(self) -> float:
+        """The part of the weight whose class is predicted."""
+        return float(self.values[3]) / self.weight
 
 
 def best_constant(

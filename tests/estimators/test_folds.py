@@ -5,6 +5,7 @@ import pandas as pd
 import pytest
 from sklearn import linear_model, metrics
 from sklearn.exceptions import ConvergenceWarning
+from sklearn.metrics import roc_auc_score
 from sklearn.model_selection import GroupKFold, KFold, TimeSeriesSplit
 
 import goco_mpi as goco
@@ -55,6 +56,20 @@ def test_counts_are_divided_as_by_chance():
     held = 100 * np.array([SpreadFolds(5).of_counts(k, range(2000), np.full(2000, 100.0))[1] for k in range(5)])
     np.testing.assert_allclose(held.sum(axis=0), 100)
     np.testing.assert_allclose([held.mean(axis=1), held.std(axis=1)], [[20] * 5, [4] * 5], atol=0.3)
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("n_edges", "error"), [(1 << 15, 1e-6), (256, 1e-3)], ids=["exact", "in bins"])
+@pytest.mark.parametrize("kind", ["heavy tails", "ties"])
+def test_the_auc_of_a_fold_is_that_of_scikit_learn(monkeypatch, kind, n_edges, error):
+    monkeypatch.setattr("goco_mpi.linear.paths.scoring.N_EDGES", n_edges)
+    rng = np.random.default_rng(0)
+    z, weights = np.sort(rng.normal(size=4000)), rng.uniform(0.5, 2.0, 4000)
+    x, y = np.exp(4.0 * z) if kind == "heavy tails" else z.round(), z + rng.normal(size=4000) > 1.0
+    folds = [(np.arange(0, 4000, 2), held := np.arange(1, 4000, 2))]
+    model = goco.LogisticRegressionCV(Cs=[1.0], scoring="roc_auc", cv=folds).fit(x[:, None], y, weights)
+    expected = roc_auc_score(y[held], x[held], sample_weight=weights[held])  # the coefficient is positive
+    assert model.path_["scores"][0][0][0] == pytest.approx(expected, abs=error if kind == "heavy tails" else 1e-12)
 
 
 @pytest.mark.parametrize("distributed", [False, True])
