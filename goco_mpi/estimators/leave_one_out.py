@@ -14,7 +14,7 @@ from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.scorers import RowScorer
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.paths.plan import PathScores, ScoredFit
-from goco_mpi.linear.paths.range_check import CLEAR_GAIN
+from goco_mpi.linear.paths.range_check import CLEAR_GAIN, NEAR
 from goco_mpi.linear.paths.strengths import FREE_OF_L2
 
 MAX_WORK, MAX_NUMBERS = 3e10, 1 << 24
@@ -63,7 +63,7 @@ def chosen_by_scikit_learn(
     falling = np.unique(-alphas, return_index=True)[1]
     fits = (ScoredFit(losses[k], scores[k] if scores else -losses[k], x.shape[1], 0) for k in falling)
     better = None
-    if len(falling) > 1 and (probes := _probes(x, rows.weights.sum(), alphas)):
+    if len(falling) > 1 and (probes := _probes(x, rows.weights.sum(), alphas, float(model.alpha_))):
         mode = None if sp.issparse(x) or min(probes) > alphas.min() else "svd"  # it keeps the digits of small units
         beyond = RidgeCV(probes, fit_intercept=model.fit_intercept, gcv_mode=mode)
         with sklearn.config_context(enable_metadata_routing=False), np.errstate(all="ignore"):
@@ -72,10 +72,13 @@ def chosen_by_scikit_learn(
     return found, PathScores((0.0,), alphas[None, falling], np.ones(1), tuple(fits), better=better)
 
 
-def _probes(x: Any, weight: float, alphas: Array) -> list[float]:
-    """Return penalties that suit the units of the columns, where ``alphas`` are far from them."""
+def _probes(x: Any, weight: float, alphas: Array, best: float) -> list[float]:
+    """Return penalties beyond a ``best`` end of ``alphas``, and far ones that suit the units of the columns."""
     scaler = StandardScaler(with_mean=False).fit(x)
     if not len(curvatures := weight * scaler.var_[scaler.var_ > (CONSTANT * scaler.mean_) ** 2]):
         return []
     lowest, usual = float(curvatures.min()), float(np.median(curvatures)) * min(x.shape[1] / x.shape[0], 1.0)
-    return [FREE_OF_L2 * lowest] * bool(lowest < alphas.min()) + [usual] * bool(usual > 10.0 * alphas.max())
+    probes = [FREE_OF_L2 * lowest] * bool(lowest < alphas.min()) + [usual] * bool(usual > 10.0 * alphas.max())
+    if best and best in (alphas.min(), alphas.max()):
+        probes.append(best * NEAR if best == alphas.max() else best / NEAR)
+    return probes

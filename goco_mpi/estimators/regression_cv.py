@@ -138,7 +138,8 @@ class RidgeCV(_RegressionChoice):
     def _plan(self, data: FitInput, loss: LinearLoss, first: partial[PathPlan]) -> PathPlan:
         strengths, _ = falling(alphas := checked_values("alphas", self.alphas))
         first = partial(first, l1_ratios=(0.0,), strengths=strengths, is_per_weight=False, name="alpha")
-        first = partial(first, is_default_range=np.array_equal(alphas, RidgeCV.alphas) and not self._stores_results)
+        is_default = isinstance(self.alphas, tuple) and self.alphas == RidgeCV.alphas
+        first = partial(first, is_default_range=is_default and not self._stores_results)
         if self.cv is not None:
             return first(self._folds(data), **self._criterion(data, self.scoring, CRITERIA))
         plan = first(spread_folds(None), **self._criterion(data, self.scoring, CRITERIA | {None: "loss"}))

@@ -69,9 +69,10 @@ def test_default_range_moves_to_the_strong_penalty_of_wide_data():
     assert goco.RidgeCV().fit(x, y).best_score_ == pytest.approx(expected, rel=0.02)
 
 
-def test_default_range_near_the_best_penalty_stays_without_a_warning():
+@pytest.mark.parametrize("cv", [None, 5])
+def test_default_range_near_the_best_penalty_stays_without_a_warning(cv):
     x, y = load_diabetes(return_X_y=True)
-    assert goco.RidgeCV().fit(x, y).alpha_ == linear_model.RidgeCV().fit(x, y).alpha_ == 0.1
+    assert goco.RidgeCV(cv=cv).fit(x, y).alpha_ == linear_model.RidgeCV(cv=cv).fit(x, y).alpha_ == 0.1
 
 
 @pytest.mark.medium

@@ -175,7 +175,7 @@ def test_pipeline_routes_arguments_to_splitter_and_scorer(name):
     with config_context(enable_metadata_routing=True):
         scorer = metrics.get_scorer("r2" if name == "RidgeCV" else "accuracy").set_score_request(sample_weight="cost")
         options = {"cv": GroupKFold(3), "scoring": scorer} | (
-            {} if name == "RidgeCV" else {"Cs": 2, "tol": 1e-9, "solver": "newton-cg"}
+            {"alphas": [0.1, 1.0, 10.0]} if name == "RidgeCV" else {"Cs": 2, "tol": 1e-9, "solver": "newton-cg"}
         )
         models = [getattr(one, name)(**options) for one in (goco, linear_model)]
         for model in models:

@@ -19,19 +19,24 @@ FLAT = 0.25
 """An end whose held-out loss is within this part of the lowest one may hide a second minimum."""
 FURTHER = 1e4
 """Factor by which a probe, or the next path, goes beyond an end."""
+NEAR = 10.0
+"""The same for a probe beside an end at which the loss still falls."""
 MAX_STEP = 3.5
 """Factor between two strengths from which a narrow minimum can lie between them."""
 MIN_STRENGTHS, MAX_MOVES = 8, 3
 """A path of at least so many strengths moves at most so often."""
 
 
-def with_probes(scores: PathScores) -> PathScores:
+def with_probes(scores: PathScores, plan: PathPlan) -> PathScores:
     """Return a scored path with the strengths beyond its ends that may be better."""
     strengths, losses, _ = _curve(scores)
     if scores.landmarks is None or len(strengths) < 2:
         return scores
     (usual, free), probes = scores.landmarks[scores.best()[0]].tolist(), []
     falling, is_flat = _falling_end(scores, CLEAR_GAIN), losses <= (1.0 + FLAT) * losses.min()
+    if falling and _needs_proof(scores, plan):
+        probes.append(float(strengths[-1] / NEAR if falling == "weaker" else strengths[0] * NEAR))
+        falling = ""
     is_worth_a_fit = strengths[-1] > 10.0 * free or (is_flat[-1] and strengths[-1] and len(strengths) >= MIN_STRENGTHS)
     if is_worth_a_fit and falling != "weaker":
         probes.append(min(0.1 * free, float(strengths[-1]) / FURTHER))
@@ -54,11 +59,8 @@ def after_probe(scores: PathScores, loss: float) -> PathScores:
 def settled_or_moved(scores: PathScores, plan: PathPlan) -> PathScores:
     """Return a probed path as the last one; or the next one without fits, if the data decide about its range."""
     (ratio, _), n = scores.best(), scores.shape[2]
-    if plan.has_free_range(ratio):
-        can_move = n >= MIN_STRENGTHS
-    else:
-        has_missed = scores.n_moves > 0 or scores.better is not None or bool(_falling_end(scores, CLEAR_GAIN))
-        can_move = plan.is_default_range and has_missed
+    is_free = plan.has_free_range(ratio) and n >= MIN_STRENGTHS
+    can_move = is_free or (plan.is_default_range and (scores.n_moves > 0 or scores.better is not None))
     if not can_move or scores.n_moves >= MAX_MOVES or (ends := _better_ends(scores)) is None:
         return replace(scores, is_settled=True)
     strengths = scores.strengths.copy() if n >= MIN_STRENGTHS else np.empty((1, MIN_STRENGTHS))
@@ -78,7 +80,7 @@ def doubts(scores: PathScores, plan: PathPlan) -> list[str]:
             f"The score is not defined on {np.count_nonzero(~is_scored)} of {len(is_scored)} folds, which may have too "
             f"few rows or only one target. {decides}. Use fewer folds, or another scoring."
         )
-    further, better = _falling_end(scores, CLEAR_GAIN), scores.better
+    further, better = "" if _needs_proof(scores, plan) else _falling_end(scores, CLEAR_GAIN), scores.better
     if better is not None and further != (side := "weaker" if better < strengths[0] else "stronger"):
         value, further = plan.shown(np.array(better)), side
         cause = f"The best {plan.name} is beyond the end of the path: {value:.3g} has a lower held-out loss."
@@ -90,6 +92,11 @@ def doubts(scores: PathScores, plan: PathPlan) -> list[str]:
     else:
         return found
     return [*found, f"{cause} Try {further} penalties with {plan.range_key}, or standardize."]
+
+
+def _needs_proof(scores: PathScores, plan: PathPlan) -> bool:
+    """Return whether only a better probe counts as a miss. Otherwise the choice stays that of scikit-learn."""
+    return plan.is_default_range and not scores.n_moves
 
 
 def _curve(scores: PathScores) -> tuple[Array, Array, int]:

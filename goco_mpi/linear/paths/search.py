@@ -180,7 +180,7 @@ def choose_penalty(
             if fold == plan.folds.n_folds - 1 and scores.place(number)[1:] == scores.best():
                 state = replace(state, best=solution.params)
             if scores.is_scored:
-                scores = yield from agreed(range_check.with_probes(scores))
+                scores = yield from agreed(range_check.with_probes(scores, plan))
             if not scores.place(number + 1)[2]:
                 yield from begin_again()
                 return
