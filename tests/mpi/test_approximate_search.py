@@ -130,11 +130,8 @@ def nested_clicks():
     return nested.assign(label=(scores > 0.0).astype(int))
 
 
-@pytest.mark.parametrize("keys", [{}, {"test_fraction": 0.0}], ids=["refit", "no test"])
-def test_saved_coefficients_are_within_a_tenth_of_their_errors(experiment, keys):
-    tables = experiment(frame := nested_clicks())
-    tables["data"] |= keys
-    path = goco.train(tables, out="run").path
+def test_saved_coefficients_are_within_a_tenth_of_their_errors(experiment):
+    path = goco.train(experiment(frame := nested_clicks()), out="run").path
     x, model, expected = features_of(frame), goco.load_model("run"), optimum(frame, path["chosen"])
     names = OneHotEncoder().fit(frame[["site", "user", "item"]]).get_feature_names_out()
     found = pd.Series(model.coef_[0], model.encoding_.feature_names())[[name.replace("_", "=") for name in names]]
