@@ -24,6 +24,8 @@ MIN_ROWS, MIN_ERRORS = 30, 3.0
 """Test rows that are needed, and standard errors by which the cautious model must be better."""
 OF_CONSTANT, OF_EXPLAINED = 0.01, 0.1
 """Its gain is large if it is these parts of the constant's loss, and of its own distance from that."""
+ROWS_PER_PARAMETER = 100
+"""With so many test rows a model is too small to learn noise. A poor score means that they differ from the others."""
 ROUNDING = 1e-14
 """Deviation of equal targets from their computed mean, relative to it."""
 
@@ -120,6 +122,8 @@ def scores_of(objective: Objective, rows_of: Callable[[int], WeightedRows], para
         score, baseline = 1.0 - loss / constant_loss, 0.0
     else:
         score = baseline = None
+    if n_rows >= ROWS_PER_PARAMETER * params.size:
+        cautious_loss = loss
     return (yield from agreed(ModelScores(n_rows, score, baseline, loss, cautious_loss, constant_loss, error)))
 
 

@@ -95,3 +95,13 @@ def test_ordinary_runs_raise_no_alarm(session, tmp_path, source, kind, test_frac
     tables = {"data": {"source": source, "test_fraction": test_fraction}, "model": {"kind": kind}}
     record = goco.train(tables, out=session.comm.bcast(tmp_path) / "run").record
     assert not session.root or (record["test_score"] is not None and "overfitting" not in record)
+
+
+def test_a_new_category_in_the_latest_rows_is_no_overfitting(session, tmp_path, monkeypatch):
+    monkeypatch.chdir(session.comm.bcast(tmp_path))
+    shops = np.where(np.arange(N_ROWS) < 2600, np.resize([*"abc"], N_ROWS), "d")
+    rows = pd.DataFrame({"day": FEATURES.index, "shop": shops, "x": NOISY, "y": NOISY + SCORE + 5 * (shops == "d")})
+    session.from_root(lambda: rows.to_csv("rows.csv", index=False))
+    data = {"source": "rows.csv", "target": "y", "time": "day", "ignore": ["day"]}
+    record = goco.train({"data": data, "model": {"kind": "least_squares", "l2": 0.0}}, out="run").record
+    assert not session.root or (record["test_score"] < 0.5 and "overfitting" not in record)
