@@ -12,6 +12,7 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.matrix_text import parse_matrix
+from goco_mpi.config.text_file import read_text
 from goco_mpi.errors import InputError
 
 
@@ -37,7 +38,7 @@ def _read(path: Path) -> Array:
     try:
         if path.suffix == ".npy":
             return np.asarray(np.load(path, allow_pickle=False))
-        return parse_matrix(path.read_bytes())
+        return parse_matrix(read_text(path))
     except (OSError, ValueError, EOFError) as error:
         reason = getattr(error, "strerror", None) or str(error).rstrip(".")
         raise InputError(

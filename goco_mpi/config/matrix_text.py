@@ -1,6 +1,5 @@
 """Read a square matrix from a text, as numpy, pandas or a spreadsheet saves it."""
 
-import codecs
 import csv
 import itertools
 import warnings
@@ -15,7 +14,7 @@ Cells = Sequence[Sequence[str]]
 SEPARATORS = ";\t, "
 
 
-def parse_matrix(content: bytes) -> Array:
+def parse_matrix(text: str) -> Array:
     r"""Return the numbers of a text. Its separator is the first one that gives a square of numbers.
 
     Raises
@@ -25,11 +24,10 @@ def parse_matrix(content: bytes) -> Array:
 
     Examples
     --------
-    >>> parse_matrix(b";a;b\na;0,5;\nb;;1").tolist()
+    >>> parse_matrix(";a;b\na;0,5;\nb;;1").tolist()
     [[0.5, 0.0], [0.0, 1.0]]
     """
-    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    lines = content.decode("utf-16" if is_wide else "utf-8-sig", errors="replace").splitlines()
+    lines = text.splitlines()
     reasons = []
     for separator in SEPARATORS:
         try:

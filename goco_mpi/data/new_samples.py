@@ -110,7 +110,7 @@ class NewSamples:
     ) -> None:
         self._config, self._prepared, self._n_features, self._keys = config, prepared, n_features, keys
         self._kind, files = find_files(config)
-        self.content: BlockFiles | None = TextFiles(files) if self._kind == "svmlight" else None
+        self.content: BlockFiles | None = TextFiles(files, config.encoding) if self._kind == "svmlight" else None
         self.notices: list[str] = []
         trained = None if prepared.encoding is None else Encoding.from_array(prepared.encoding)
         self._trained, self._labelled = trained, labelled

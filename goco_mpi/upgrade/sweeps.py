@@ -81,6 +81,7 @@ def has_plain_rates(recorded: Mapping[str, Any]) -> bool:
 def comparable(keys: Mapping[str, Any], are_rates_plain: bool) -> dict[str, Any]:
     """Return the keys of a checked experiment, with dots, in a form that all releases share."""
     found = {key: value for key, value in keys.items() if key not in _DEFAULTS or value not in (None, _DEFAULTS[key])}
+    found.pop("data.encoding", None)  # these releases have guessed it, and the sweep file may now name it
     if found["data.quotes"] is True and "unchecked_quotes" in found["data.reader_options"]:
         found["data.quotes"] = "unchecked"
     if are_rates_plain:

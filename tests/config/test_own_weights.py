@@ -74,7 +74,7 @@ def test_a_stored_experiment_needs_no_file(tmp_path):
 def test_matrices_of_spreadsheets_keep_their_numbers(tmp_path):
     path, both = tmp_path / "w.csv", (False, True)
     names = [range(4), range(1, 5), ["Köln 1", "b", "c", "d"]]
-    encodings = itertools.cycle(["utf-8", "utf-8-sig", "utf-16", "cp1252", "utf-8"])
+    encodings = itertools.cycle(["utf-8", "utf-8-sig", "utf-8"])
     matrix = 0.125 * np.roll(np.eye(4), 1, 0) + 0.25 * np.roll(np.eye(4), -1, 0) + 0.625 * np.eye(4)
     for labels, header, index, is_empty, sep, decimal in itertools.product(names, both, both, both, ",;\t", ".,"):
         frame = pd.DataFrame(np.where(is_empty & (matrix == 0), np.nan, matrix), labels, labels)
@@ -86,6 +86,13 @@ def test_matrices_of_spreadsheets_keep_their_numbers(tmp_path):
 def test_untidy_separators_are_read(tmp_path, text):
     (tmp_path / "w.txt").write_text(text)
     assert layout(of_matrix(tmp_path / "w.txt"), 2).mixing_matrix.toarray().tolist() == [[0.75, 0.25], [0.25, 0.75]]
+
+
+@pytest.mark.parametrize(("encoding", "line"), [("cp1252", 2), ("utf-16", 1)])
+def test_a_matrix_in_another_encoding_is_refused(tmp_path, encoding, line):
+    (tmp_path / "w.csv").write_text("Bonn,0.5,0.5\nÖls,0.5,0.5\n", encoding=encoding)
+    with pytest.raises(InputError, match=rf"w\.csv' cannot be read: line {line} is not UTF-8\. Save the file as UTF-8"):
+        layout(of_matrix(tmp_path / "w.csv"), 2)
 
 
 def test_weights_with_four_decimals_keep_the_mean():

@@ -54,7 +54,7 @@ FORMS = {
     **{f"line end {end}": saved().replace("\n", end) for end in ("\r\n", "\r", ",\n", "\n\n", "\n  \n", "\n,,,\n")},
     **{f"gap {mark}": saved(gap=mark) for mark in ("NA", " ? ", "\\N", "#DIV/0!", "-")},
     **{f"date {form}": saved(day=form) for form in ("%d.%m.%Y", "%m/%d/%y", "%d %b %Y", "%Y-%m-%dT01:00:00+01:00")},
-    **{name: CLEAN.encode(name) for name in ("utf-8-sig", "utf-16", "utf-16-be", "utf-32", "cp1252")},
+    "byte order mark": CLEAN.encode("utf-8-sig"),
     **{module.__name__: module.compress(CLEAN.encode()) for module in (gzip, bz2, lzma)},
     "zstd": pa.compress(CLEAN.encode(), "zstd", asbytes=True),
     "decimal comma": saved(lambda size: str(size).translate(GERMAN), delimiter=";"),
@@ -191,6 +191,6 @@ def test_a_rank_parses_its_rows_once_and_shows_progress(tmp_path, monkeypatch, c
 def test_characters_that_only_windows_has_are_kept(tmp_path):
     words = ("Škoda", "„5 €“")  # Latin-1 has control codes in their places
     text = "name,target\n" + "".join(f"{words[row % 2]},{row}\n" for row in range(20))
-    for source in open_on_ranks(2, source=written(tmp_path, text.encode("cp1252"))):
+    for source in open_on_ranks(2, source=written(tmp_path, text.encode("cp1252")), encoding="cp1252"):
         with source:
             assert source.categories == (words,)

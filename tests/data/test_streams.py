@@ -13,7 +13,7 @@ from goco_mpi.compute import threads
 from goco_mpi.config.data_keys import WITHOUT_LOOK
 from goco_mpi.config.toml_text import inline
 from goco_mpi.data.files import text_files
-from goco_mpi.data.files.unpacking import text_chunks
+from goco_mpi.data.files.unpacking import unpacked_chunks
 from goco_mpi.data.input_file import InputFile
 from goco_mpi.data.tasks import in_lanes
 from goco_mpi.errors import InputError
@@ -64,7 +64,7 @@ def test_gzip_is_unpacked_as_by_python(tmp_path):
     def unpacked(packed, size):
         (tmp_path / "f").write_bytes(packed)
         with InputFile(str(tmp_path / "f")) as file:
-            return b"".join(chunk for _, chunk in text_chunks(file, size))
+            return b"".join(chunk for _, chunk in unpacked_chunks(file, size))
 
     for rng in map(np.random.default_rng, range(40)):
         texts = [rng.integers(97, rng.choice([98, 122]), n, np.uint8).tobytes() for n in rng.choice([0, 64, 20_000], 3)]

@@ -13,7 +13,6 @@ import pytest
 from goco_mpi.cli.prediction_files import Output
 from goco_mpi.data.compiled_text import compiled, contains
 from goco_mpi.data.tables import cells, kinds, times
-from goco_mpi.data.tables.csv_layout import as_utf8
 
 FORMS = (*kinds._ALL_FORMS[::7], *kinds._MONTHS, "%d.%m.%Y %H:%M:%S", "%Y%m%d%H%M", "%Y-%d-%m", "%Y-%m-%dT%H:%MZ")
 ISO_FORMS = "%Y-%m-%d", "%Y-%m-%d %H:%M:%S UTC", "%Y-%m-%dT%H:%M:%S.%f9", "%Y-%m-%dT%H:%M%z"
@@ -69,14 +68,6 @@ def test_words_are_composed_and_stripped_as_in_python():
         codes, found = cells.words_of(pa.array(words, pa.binary()).view(pa.string()))
         expected = [unicodedata.normalize("NFC", word.decode(errors="backslashreplace")).strip() for word in words]
         assert found.take(codes).to_pylist() == expected
-
-
-def test_bytes_that_are_no_utf8_are_read_as_on_windows():
-    of_bytes = {b"a": "a", b"\xf6 ": "ö ", b"\x80": "€", b"\x81": "\x81", b"\xc3\xa9": "é", b"\xe2\x80 ": "â€ "}
-    for rng in map(np.random.default_rng, range(100)):
-        parts = [list(of_bytes)[k] for k in rng.integers(len(of_bytes), size=3)]
-        assert as_utf8(b"".join(parts), None).decode() == "".join(map(of_bytes.get, parts))
-    assert as_utf8(b"\xc3\xa9", "cp1252").decode() == "Ã©"
 
 
 def test_searches_and_counts_are_those_of_python():

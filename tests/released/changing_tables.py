@@ -20,6 +20,8 @@ def fit(name: str, out: str) -> LogisticRegression | Ridge:
     """Fit an estimator with a directory. Parquet files without keys come as frames."""
     data = tomllib.loads(Path(f"{name}.toml").read_text())["data"]
     keys = {key: value for key, value in data.items() if key not in ("source", "target", "standardize")}
+    if name == "windows.csv":
+        keys["encoding"] = "cp1252"
     model = (LogisticRegression if has_classes(name) else Ridge)(out=out)
     if name.endswith(".csv") or keys:
         return model.fit({"source": name, **keys} if keys else name, "y")

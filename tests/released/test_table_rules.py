@@ -21,9 +21,14 @@ RELEASES = {rules: Release(f"table-rules-{rules}", []) for rules in (*WITH_SWEEP
 RUNS = [(rules, name) for rules, release in RELEASES.items() for name in release.runs]
 
 
+def given_keys(name):
+    """Return the keys for what earlier releases have guessed."""
+    return ["data.encoding=cp1252"] if name == "windows.csv" else []
+
+
 def printed(run, name):
     keys = ["--set", "data.quotes=unchecked"] if name == "stray quotes.csv" else []  # new rows must not vanish
-    return goco("predict", run, name, *keys).splitlines()[1:21]
+    return goco("predict", run, name, *keys, *(f"--set={key}" for key in given_keys(name))).splitlines()[1:21]
 
 
 @pytest.mark.parametrize(("rules", "name"), RUNS)
@@ -66,7 +71,8 @@ def test_a_killed_run_and_a_fit_keep_their_columns(rules, name, tmp_path):
     expected = release.expected["runs"][name]
     with contextlib.chdir(world.bcast(release.unpack(tmp_path) if world.rank == 0 else None)):
         for rounds in 4, 500, 500:  # from the old checkpoint, from a new one, and when it is finished
-            result = train(f"{name}.toml", overrides=[f"rounds={rounds}", "checkpoint.every=1"], out=out, resume=True)
+            keys = [f"rounds={rounds}", "checkpoint.every=1", *given_keys(name)]
+            result = train(f"{name}.toml", overrides=keys, out=out, resume=True)
         assert result.success
         model = load_model(out)
         if rules != "0":  # which had only numbers, and no encoding

@@ -7,8 +7,9 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from goco_mpi.data.compiled_text import contains
 from goco_mpi.data.files.backslashes import are_escapes, unescaped, with_doubled_quotes
 from goco_mpi.data.files.block_files import Block, BlockFiles, WrongCutError, WrongEscapesError
+from goco_mpi.data.files.decoding import UTF8, check_first_line, codec_of, extends_ascii, is_ascii, is_utf8, utf8_chunks
 from goco_mpi.data.files.listing import DataFile
-from goco_mpi.data.files.unpacking import is_packed, text_chunks
+from goco_mpi.data.files.unpacking import Chunks, compression_of, unpacked_chunks
 from goco_mpi.data.input_file import InputFile
 from goco_mpi.errors import InputError
 
@@ -81,7 +82,7 @@ class _OwnStream(threading.local):
 
 
 class TextFiles(BlockFiles):
-    """Text files, whose blocks are whole lines. UTF-16 and UTF-32 become UTF-8.
+    """Text files, whose blocks are whole lines. They are read in an ``encoding``, and blocks come as UTF-8.
 
     The end of a block in a plain file is found from the text near it. This fails within a very long quoted cell, and
     the reader of that block then raises `WrongCutError`. If no reader does, all blocks are right.
@@ -94,20 +95,45 @@ class TextFiles(BlockFiles):
         Whether these are escapes within quotes. The text of a block comes without such escapes.
     checks_backslashes : bool
         Whether a block that contradicts ``backslashes`` raises `WrongEscapesError`.
+    codec : str
+        The encoding of the text before it is `decoded`. A file in one such as UTF-16 is a stream of UTF-8.
     """
 
     separators = b""
     backslashes = checks_backslashes = False
 
-    def __init__(self, files: Sequence[DataFile]) -> None:
+    def __init__(self, files: Sequence[DataFile], encoding: str | None = None) -> None:
         super().__init__(files)
+        self._stored_codec = codec_of(encoding)
+        self.codec = self._stored_codec if extends_ascii(self._stored_codec) else UTF8
         self.block_bytes = BLOCK_BYTES
         self._first_bytes: dict[int, bytes] = {}
         self._stream = _OwnStream()
 
     def first_row(self, file: int) -> int:
         """Return the number of bytes of text before the first row."""
-        return len(codecs.BOM_UTF8) * self.beginning(file, 3).startswith(codecs.BOM_UTF8)
+        start = self.beginning(file, 8)
+        check_first_line(self.subject(file), start, self._stored_codec)
+        return len(codecs.BOM_UTF8) if start.startswith(codecs.BOM_UTF8) else 0
+
+    def decoded(self, file: int, lines: bytes) -> bytes:
+        """Return whole lines of a file as UTF-8. If they are that already, this takes neither a copy nor the GIL."""
+        if is_ascii(lines) or (self.codec == UTF8 and is_utf8(lines)):
+            return lines
+        try:
+            return lines.decode(self.codec).encode()
+        except UnicodeDecodeError:
+            raise self.undecodable(file) from None
+
+    def undecodable(self, file: int) -> InputError:
+        """Return the error for text that is not in its encoding. The file is read up to there, to count its lines."""
+        with self.opened(file) as opened:
+            try:
+                for _ in utf8_chunks(unpacked_chunks(opened, BLOCK_BYTES), self._stored_codec, opened.subject):
+                    pass
+            except InputError as error:
+                return error
+        return InputError(f"{self.subject(file)} changes while it is read.")
 
     def beginning(self, file: int, size: int) -> bytes:
         """Return the first bytes of the text."""
@@ -139,7 +165,7 @@ class TextFiles(BlockFiles):
         if file not in self._first_bytes:
             with self.opened(file) as opened:
                 self._first_bytes[file] = opened.read(8)
-        return self.from_beginning or is_packed(self._first_bytes[file])
+        return self.from_beginning or self.codec != self._stored_codec or bool(compression_of(self._first_bytes[file]))
 
     def positions(self, file: int) -> Iterator[int]:
         """See `BlockFiles`."""
@@ -155,11 +181,11 @@ class TextFiles(BlockFiles):
         """See `BlockFiles`."""
         if not self.is_stream(block.file):
             first = self.first_row(block.file)
-            return lambda: self._read(block, first)
+            return lambda: self.decoded(block.file, self._read(block, first))
         found = self._advance(block)
         if found is None:
             raise InputError(f"{self.subject(block.file)} changes while it is read.")
-        return lambda: self._ordinary(found[2])
+        return lambda: self.decoded(block.file, self._ordinary(found[2]))
 
     def reading_bytes(self, n_threads: int) -> float:
         """See `BlockFiles`."""
@@ -271,6 +297,9 @@ class TextFiles(BlockFiles):
         if text:
             yield Block(file, number), begun, self._without_footer(file, text, before)
 
-    def _chunks(self, file: int, size: int) -> Iterator[tuple[int, bytes]]:
+    def _chunks(self, file: int, size: int) -> Chunks:
         with self.opened(file) as opened:
-            yield from text_chunks(opened, size)
+            chunks = unpacked_chunks(opened, size)
+            if self.codec != self._stored_codec:
+                chunks = utf8_chunks(chunks, self._stored_codec, opened.subject)
+            yield from chunks

@@ -1,10 +1,9 @@
-"""The text of a file that is compressed, or is in UTF-16 or UTF-32. Its first bytes show which."""
+"""The content of a file that may be compressed. Its first bytes show how."""
 
-import codecs
 import importlib
 import re
-import zlib
 from collections.abc import Iterator
+from typing import Any
 
 from goco_mpi.data.input_file import InputFile, as_input_error
 from goco_mpi.errors import InputError
@@ -15,21 +14,14 @@ _COMPRESSIONS = {
     rb"\xfd7zXZ": "lzma",
     rb"\(\xb5/\xfd|P\*M\x18": "zstd",
 }
-_WIDE_ENCODINGS = {
-    rb"\xff\xfe\0\0|\0\0\xfe\xff": "utf-32",
-    rb"\xff\xfe|\xfe\xff": "utf-16",
-    rb"([^\0]\0){4}": "utf-16-le",
-    rb"(\0[^\0]){4}": "utf-16-be",
-}
-_WITH_GZIP_HEADER = 16 + zlib.MAX_WBITS
 
 Chunks = Iterator[tuple[int, bytes]]
 """Successive parts of a text, each with about its position in the file."""
 
 
-def is_packed(start: bytes) -> bool:
-    """Return whether a file with these first 8 bytes differs from its text."""
-    return _recognise(start, _COMPRESSIONS | _WIDE_ENCODINGS) is not None
+def compression_of(start: bytes) -> str | None:
+    """Return the module of the package ``compression`` for a file with these first 8 bytes, if it needs one."""
+    return next((name for pattern, name in _COMPRESSIONS.items() if re.match(pattern, start)), None)
 
 
 def check_unpacked(path: str, start: bytes) -> None:
@@ -40,55 +32,22 @@ def check_unpacked(path: str, start: bytes) -> None:
         )
 
 
-def text_chunks(file: InputFile, size: int) -> Chunks:
-    """Yield the text of a file in chunks of about a size, which is at least 8. Wide encodings become UTF-8."""
-    decoder = None
-    with as_input_error(f"{file.subject} is damaged"):
-        for number, (position, chunk) in enumerate(_unpacked(file, size)):
-            if number == 0 and (wide := _recognise(chunk, _WIDE_ENCODINGS)):
-                decoder = codecs.getincrementaldecoder(wide)()
-            yield position, decoder.decode(chunk).encode() if decoder else chunk
-        if decoder:
-            decoder.decode(b"", final=True)
-
-
-def _unpacked(file: InputFile, size: int) -> Chunks:
-    compression = _recognise(file.read(8), _COMPRESSIONS)
+def unpacked_chunks(file: InputFile, size: int) -> Chunks:
+    """Yield the content of a file in chunks of a size."""
+    compression = compression_of(file.read(8))
     position = file.seek(0)
-    if compression == "gzip":
-        yield from _gunzipped(file, size)
-        return
-    if compression == "zstd":  # a Python that a site has built may lack compression.zstd
-        import pyarrow as pa
-
-        stream = pa.CompressedInputStream(file, compression)
-    else:
-        stream = importlib.import_module(compression).open(file) if compression else file
-    with stream:
+    with as_input_error(f"{file.subject} is damaged"), _opened(file, compression) as stream:
         while chunk := stream.read(size):
             yield position, chunk
             position = file.tell()
 
 
-def _gunzipped(file: InputFile, size: int) -> Chunks:
-    """Unpack all members of a file. The module gzip would take Python's lock several times for every 8 KiB."""
-    member, packed, parts, room, position = zlib.decompressobj(_WITH_GZIP_HEADER), b"", [], size, 0
-    while packed := packed or file.read(max(size // 4, 1 << 13)):
-        if member.eof:
-            if not (packed := packed.lstrip(b"\0")):  # an archive may be filled up with zeros
-                continue
-            member = zlib.decompressobj(_WITH_GZIP_HEADER)
-        parts.append(member.decompress(packed, room))
-        packed = member.unused_data if member.eof else member.unconsumed_tail
-        room -= len(parts[-1])
-        if not room:
-            yield position, b"".join(parts)
-            parts, room, position = [], size, file.tell() - len(packed)
-    if not member.eof:
-        raise EOFError("it ends within its compressed text")
-    if room < size:
-        yield position, b"".join(parts)
-
-
-def _recognise(start: bytes, names: dict[bytes, str]) -> str | None:
-    return next((name for pattern, name in names.items() if re.match(pattern, start)), None)
+def _opened(file: InputFile, compression: str | None) -> Any:
+    if compression is None:
+        return file
+    try:
+        return importlib.import_module(f"compression.{compression}").open(file)
+    except ImportError:
+        raise InputError(
+            f"{file.subject} needs {compression}, which this Python was built without. Unpack it."
+        ) from None

@@ -49,6 +49,7 @@ PARSED = (*TABLES, "svmlight")
 """Formats of which a source may have many files."""
 BLANK_BYTES = 1024
 """A compressed file without text is no larger."""
+_UNKNOWN = "has no known suffix, and its content is in none of the formats svmlight, npz, npy, hdf5, parquet and csv"
 
 
 def find_files(config: DataConfig) -> tuple[str, list[DataFile]]:
@@ -60,13 +61,13 @@ def find_files(config: DataConfig) -> tuple[str, list[DataFile]]:
         If there is no such file, its format is unknown, or a key does not apply to it.
     """
     check_source(source := config.source)
-    kind, files = (source, []) if source in NO_PATHS else (STORE, []) if is_store(source) else _listed(source)
+    kind, files = (source, []) if source in NO_PATHS else (STORE, []) if is_store(source) else _listed(config)
     if ReaderOption.UNCHECKED_NAMES not in config.reader_options:
         check_not_hidden(source, Path())
         if kind == "parquet" and files[0].path != source and not config.all_versions:
             check_current(source, files)
     for key in (*TABLE_KEYS, *["target"] * (bool(files) and config.target != NO_TARGET)):
-        formats = WITH_TARGET if key == "target" else TABLES
+        formats = {"target": WITH_TARGET, "encoding": PARSED}.get(key, TABLES)
         if kind == STORE and key in ("groups", "time"):  # the store has fixed them
             continue
         if key == "max_categories" or (key in WITHOUT_LOOK and not getattr(config, key)):  # a record has them all
@@ -81,8 +82,8 @@ def find_files(config: DataConfig) -> tuple[str, list[DataFile]]:
     return kind, files
 
 
-def _listed(source: str) -> tuple[str, list[DataFile]]:
-    path, name = split_source(source)
+def _listed(config: DataConfig) -> tuple[str, list[DataFile]]:
+    path, name = split_source(source := config.source)
     files = list_files(path)
     if os.path.isdir(path):  # noqa: PTH112 - Path raises an error if the name is too long
         files = _data_files(source, files)
@@ -91,9 +92,9 @@ def _listed(source: str) -> tuple[str, list[DataFile]]:
             f"data.source must be one of {', '.join(BUILT_IN)}, or a file. "
             f"There is no file {source!r} seen from {Path.cwd()}."
         )
-    while len(files) > 1 and files[0].size <= BLANK_BYTES and TextFiles(files[:1]).is_blank(0):
+    while len(files) > 1 and files[0].size <= BLANK_BYTES and TextFiles(files[:1], config.encoding).is_blank(0):
         del files[0]  # the first file must show the format and the columns
-    kind = SUFFIXES.get(suffix_of(files[0].path)) or _format_of_content(files[0])
+    kind = SUFFIXES.get(suffix_of(files[0].path)) or _format_of_content(files[0], config.encoding)
     if name is not None and kind != "hdf5":
         raise InputError(f"data.source = 'FILE:NAME' is for HDF5 files. Got {source!r}, whose format is {kind}.")
     if kind not in PARSED and files[0].path != path:
@@ -122,7 +123,7 @@ def _data_files(source: str, files: list[DataFile]) -> list[DataFile]:
     )
 
 
-def _format_of_content(file: DataFile) -> str:
+def _format_of_content(file: DataFile, encoding: str | None) -> str:
     """Return the format of a file with an unknown suffix, by its first lines."""
     start = TextFiles([file]).beginning(0, 1 << 16)
     if re.match(_ZIP_OF_ARRAYS, start, re.DOTALL):
@@ -131,18 +132,18 @@ def _format_of_content(file: DataFile) -> str:
     for magic, kind in MAGIC.items():
         if start.startswith(magic):
             return kind
-    lines = [
-        words for line in start.decode("utf-8-sig", "replace").splitlines() if (words := line.split("#")[0].split())
-    ]
+    content = TextFiles([file], encoding)
+    try:
+        start = content.beginning(0, 1 << 16)[content.first_row(0) :]
+    except InputError as error:
+        raise InputError(f"{error} If it is no text, it {_UNKNOWN}.") from None
+    lines = [words for line in start.splitlines() if (words := line.split(b"#")[0].split())]
     pairs = [word for words in lines[:20] for word in words[1:20]]
-    if pairs and all(re.fullmatch(r"(\d+|qid):[^,;:]*", word) for word in pairs[: max(1, len(pairs) - 1)]):
+    if pairs and all(re.fullmatch(rb"(\d+|qid):[^,;:]*", word) for word in pairs[: max(1, len(pairs) - 1)]):
         return "svmlight"
     if b"\0" not in start and (re.search(rb"[,;|\t]", start) or len(lines) > 1):
         return "csv"
-    raise InputError(
-        f"data.source {file.path!r} has no known suffix, and its content is in none of the formats svmlight, npz, npy, "
-        "hdf5, parquet and csv."
-    )
+    raise InputError(f"data.source {file.path!r} {_UNKNOWN}.")
 
 
 def open_table(kind: str, config: DataConfig, files: Sequence[DataFile], trained: Encoding | None = None) -> TableFiles:

@@ -23,7 +23,7 @@ def estimated_rows(
     """Return about the number of rows, the contents of the first ones, and the features of all."""
     value_bytes, by_size = np.dtype(config.number_type).itemsize, sorted(files, key=lambda file: -file.size)
     if kind != "parquet":
-        text, part = TextFiles(by_size).first_text_part(SAMPLE_BYTES)
+        text, part = TextFiles(by_size, config.encoding).first_text_part(SAMPLE_BYTES)
         n_lines = max(1, text.count(b"\n"), text.count(b"\r"))
         n_rows = n_lines / part
     if kind == "svmlight":

@@ -124,7 +124,7 @@ class SvmlightSource(ParsedSource[Lines]):
         self, config: DataConfig, files: Sequence[DataFile], group: Ranks, streaming: bool, sample: bool
     ) -> None:
         self.name, self.dtype = config.source, np.dtype(config.number_type)
-        content = TextFiles(files)
+        content = TextFiles(files, config.encoding)
         content.task_threads = group.from_root(lambda: content.threads_for(group))
         super().__init__(content, group, streaming, sample)
         parts = group.gather(self.survey(_Numbering))

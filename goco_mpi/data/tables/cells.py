@@ -2,7 +2,6 @@
 
 import contextlib
 import functools
-import unicodedata
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -14,7 +13,6 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.data.compiled_text import compiled
 from goco_mpi.data.tables.arrays import (
     WordIndex,
-    cut_into_words,
     is_bytes,
     is_long_text,
     is_text,
@@ -118,25 +116,13 @@ def words_of(column: Any, missing: tuple[str, ...] = ()) -> Words:
         words = pa.concat_arrays([pc.coalesce(words, empty[0]), empty])
     characters = text_of(words)[0]
     highest = characters.max(initial=0)
-    if highest >= FIRST_COMBINING or (highest > 127 and not is_utf8(words)):
-        words = _composed(words)
+    if highest > 127 and not is_utf8(words):  # the strings of a Parquet file may have any bytes
+        words = texts(word.decode(errors="backslashreplace") for word in words.view(pa.binary()).to_pylist())
+    if highest >= FIRST_COMBINING:
+        words = pc.utf8_normalize(words, "NFC")
     if highest > 127 or characters.min(initial=127) <= ord(" "):
         words = pc.utf8_trim_whitespace(words)
     return without(Words(codes, words), missing)
-
-
-def _composed(words: Any) -> Any:
-    """Return words with their accents composed, and with escapes for bytes that are no UTF-8.
-
-    They are converted as one text, with a zero byte behind each.
-    """
-    characters, starts = text_of(words)
-    joined = np.insert(characters, starts[1:], 0).tobytes()
-    text = np.frombuffer(unicodedata.normalize("NFC", joined.decode(errors="backslashreplace")).encode(), np.uint8)
-    n_before = np.arange(len(words))
-    n_own_zeros = np.flatnonzero(characters == 0).searchsorted(starts[1:])
-    ends = np.flatnonzero(text == 0)[n_before + n_own_zeros]
-    return cut_into_words(np.delete(text, ends), ends - n_before)
 
 
 def marked(words: Any, marks: tuple[str, ...]) -> NDArray[np.bool_]:

@@ -22,6 +22,7 @@ from goco_mpi.data.compiled_text import compiled, contains
 from goco_mpi.data.files import text_files
 from goco_mpi.data.files.backslashes import are_escapes, unescaped, with_doubled_quotes
 from goco_mpi.data.files.block_files import Block, WrongCutError, WrongEscapesError
+from goco_mpi.data.files.decoding import UTF8, check_first_line, is_ascii, is_utf8
 from goco_mpi.data.files.listing import DataFile, unpacked_bytes
 from goco_mpi.data.files.unpacking import check_unpacked
 from goco_mpi.data.input_file import as_input_error
@@ -31,7 +32,7 @@ from goco_mpi.data.tables.amounts import without_sign
 from goco_mpi.data.tables.arrays import texts, whole
 from goco_mpi.data.tables.cell_sizes import check_text
 from goco_mpi.data.tables.columns import Names, listed
-from goco_mpi.data.tables.csv_layout import SEPARATORS, Layout, as_utf8, decoded, find_layout
+from goco_mpi.data.tables.csv_layout import SEPARATORS, Layout, find_layout
 from goco_mpi.data.tables.encoding import Encoding, reading_keys
 from goco_mpi.data.tables.new_rows import MAX_VOTERS
 from goco_mpi.data.tables.plain_text import plain_columns
@@ -58,11 +59,11 @@ class CsvFiles(text_files.TextFiles, TableFiles):
     _totals_notice = ""
 
     def __init__(self, config: DataConfig, files: Sequence[DataFile], trained: Encoding | None = None) -> None:
-        super().__init__(files)
         options = config.reader_options
         self._allows_second_header = trained.allows_second_header if trained else ReaderOption.SECOND_HEADER in options
-        if trained:
-            config = replace(config, **_inherited(trained, config, ("encoding", "quotes")))
+        inherited = _inherited(trained, config, ("encoding", "quotes")) if trained else {}
+        config, self._inherits_encoding = replace(config, **inherited), "encoding" in inherited
+        super().__init__(files, config.encoding)
         if ReaderOption.NO_BACKSLASHES in options and config.backslashes is None:
             config = replace(config, backslashes=False)
         if ReaderOption.PLAIN_LAYOUT in options:
@@ -75,10 +76,6 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         if config.has_quotes and config.backslashes is None and assumed.get("backslashes", True):
             self.checks_backslashes = True
         self._refuses_quoted_rows = config.quotes is True and ReaderOption.UNCHECKED_QUOTES not in options
-        try:
-            decoded(b"a", config.encoding)
-        except LookupError, ValueError:
-            raise InputError(f"data.encoding must be a name such as 'cp1251'. Got {config.encoding!r}.") from None
         first = self._as_trained(trained) if trained else self._find(0, config, [config.target or "target"])
         self._layouts, self.has_header, self.has_titles = {0: first}, first.has_header, bool(first.titles)
         self.separator, self.separators = first.separator, first.separator.encode() if config.has_quotes else b""
@@ -96,8 +93,6 @@ class CsvFiles(text_files.TextFiles, TableFiles):
                 f"{listed(first.names)}. Set data.separator."
             )
         text = self._first_text(0)
-        if config.encoding is None and decoded(text, None).encode() != text:
-            self.notices.append("the text is not UTF-8, and is read as Windows-1252. Or set data.encoding.")
         comma = rb'"[^",]*\d,\d' if self.separator == "," else rb",\d"
         self.may_have_commas = not config.decimal and (self.separator == ";" or bool(re.search(comma, text)))
         self._notice_total()
@@ -108,6 +103,15 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         by_width = 1 + len(self.stored_names(0)) // COLUMNS_PER_LARGE_BLOCK
         by_size = unpacked_bytes(self.files) // (MIN_LARGE_BLOCKS * text_files.BLOCK_BYTES)
         return max(self.block_bytes, text_files.BLOCK_BYTES * min(by_width, by_size, MAX_GROWTH))
+
+    def decoded(self, file: int, lines: bytes) -> bytes:
+        """See `TextFiles`. Most encodings accept any bytes, so that the one of the training could garble new rows."""
+        if self._inherits_encoding and self.codec != UTF8 and not is_ascii(lines) and is_utf8(lines):
+            raise InputError(
+                f"{self.subject(file)} looks like UTF-8, but the training had data.encoding = "
+                f"{self.config.encoding!r}. Set data.encoding to the encoding of this file, such as 'utf-8'."
+            )
+        return super().decoded(file, lines)
 
     def recover(self, error: WrongCutError) -> None:
         """See `BlockFiles`. If blocks contradict each other, backslashes are ordinary characters."""
@@ -151,15 +155,21 @@ class CsvFiles(text_files.TextFiles, TableFiles):
     def _find(self, file: int, config: DataConfig, known: Sequence[str], trained: Encoding | None = None) -> Layout:
         size, is_row = 1 << 15, functools.partial(_is_row, trained) if trained and trained.unnamed else None
         separators = (SEPARATOR_NAMES.get(config.separator or "", config.separator) or SEPARATORS).encode()
+        config = replace(config, encoding=self.codec)
         while True:
             text = self.beginning(file, size)
             check_unpacked(self.files[file].path, text)
+            check_first_line(self.subject(file), text, self._stored_codec)
             check_text(self.subject(file), text, separators)
             if are_escapes(text, separators, self.backslashes) if self.checks_backslashes else self.backslashes:
                 text = with_doubled_quotes(text)
-            with as_input_error(f"{self.subject(file)} is not a CSV file"):
-                found = find_layout(self.subject(file), text, len(text) < size, config, known, is_row)
+            try:
+                with as_input_error(f"{self.subject(file)} is not a CSV file", UnicodeDecodeError):
+                    found = find_layout(self.subject(file), text, len(text) < size, config, known, is_row)
+            except UnicodeDecodeError:
+                raise self.undecodable(file) from None
             if found is not None:
+                self.decoded(file, text[: found.first_row].removeprefix(codecs.BOM_UTF8))
                 return found
             if size > text_files.MAX_LINE_BYTES:
                 raise self.too_long(file)
@@ -203,7 +213,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
             if (end := self._line_end(text, 0, FIRST_BYTES)) or len(text) < size:
                 is_all = len(text) < size and (end or len(text)) == len(text)
                 text = self._without_footer(file, text) if is_all else text[:end]
-                return unescaped(text) if self.backslashes else text
+                return self.decoded(file, unescaped(text) if self.backslashes else text)
             size *= 4
         raise self.too_long(file)
 
@@ -211,8 +221,8 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         """See `TableFiles`."""
         found, layout, text = {}, self._layout(0), self._first_text(0)
         if not self.may_have_commas or len(names) > MAX_VOTERS:
-            with contextlib.suppress(pa.ArrowInvalid, UnicodeError):  # pyarrow recognises plain numbers much faster
-                table = self._parse(decoded(text, self.config.encoding).encode(), layout, {}, [])
+            with contextlib.suppress(pa.ArrowInvalid):  # pyarrow recognises plain numbers much faster
+                table = self._parse(text, layout, {}, [])
                 wanted, pairs = set(names), zip(layout.names, table, strict=True)
                 found = {name: one for name, one in pairs if name in wanted and cells.typed_kind(one.type) == "number"}
         padded = self.maybe_padded(0, text, list(found))
@@ -232,15 +242,13 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         compiled.padded(content, separator, flags)
         if not flags.any():
             return []
-        if self.config.encoding and not content.isascii():  # a character of two bytes may end like the separator
-            return list(names)
         stored = self.names(file)
         return [name for name in names if (at := stored.place(name)) is not None and flags[at : at + 1].any()]
 
     def quoted(self, block: Block, name: str, words: Sequence[str]) -> set[str]:
         """See `TableFiles`."""
         layout, (place,) = self._layout(block.file), self.names(block.file).places([name])
-        text = decoded(self.fetch(block)(), self.config.encoding).encode()
+        text = self.fetch(block)()
         if place >= len(layout.names) or not self.config.has_quotes or b'"' not in text:
             return set()
         bare_as_nulls = {"null_values": words, "strings_can_be_null": True, "quoted_strings_can_be_null": False}
@@ -271,7 +279,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
     def footer_bytes(self, file: int, end: bytes, is_whole: bool) -> int:
         """Return the length of the rows of totals, and keep one notice about those that this rank has seen."""
         if self.skips_totals and file not in self._totals:
-            found = find_totals(end, self._layouts[0].separator, is_whole, lambda: self._all_rows(file))
+            found = find_totals(end, self._layouts[0].separator, is_whole, lambda: self._all_rows(file), self.codec)
             with _NOTING_TOTALS:
                 self._totals[file] = found
                 if found.n_rows or self._totals_notice:
@@ -287,7 +295,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
 
     def _renew_totals_notice(self) -> None:
         found = {file: one for file, one in self._totals.items() if one.n_rows}
-        n_rows, line = sum(one.n_rows for one in found.values()), decoded(found[min(found)].first, None)
+        n_rows, line = sum(one.n_rows for one in found.values()), found[min(found)].first
         if self._totals_notice in self.notices:
             self.notices.remove(self._totals_notice)
         self._totals_notice = (
@@ -298,9 +306,8 @@ class CsvFiles(text_files.TextFiles, TableFiles):
 
     def stored_columns(self, block: Block, content: bytes, places: Mapping[int, bool]) -> tuple[int, list[Any]]:
         """See `TableFiles`. If pyarrow cannot read a number, all columns are text."""
-        layout, table = self._layout(block.file), None
+        layout, text, table = self._layout(block.file), content, None
         with as_input_error(f"{self.subject(block.file)} is not a CSV file", CellError):
-            text = as_utf8(content, self.config.encoding)
             if not self._allows_second_header:
                 self._check_one_header(text, layout)
             if any(places.values()):
@@ -329,7 +336,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         columns = functools.partial(self._parse, text, layout, dict.fromkeys(range(width), False), [])
         if found := first_joined(text, n_rows, layout.separator, width, columns):
             start, n_joined = found
-            line = decoded(text[start : start + 240].splitlines()[0], None)
+            line = text[start : start + 240].splitlines()[0].decode(errors="ignore")
             raise CellError(
                 f" has a quote that joins {n_joined} rows into one. It opens",
                 len(self._parse(text[:start], layout, {0: False}, [])[0]),

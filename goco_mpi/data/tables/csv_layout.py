@@ -1,19 +1,15 @@
 """The layout of a CSV file, from its first lines: the separator, the lines above the table, and the header."""
 
 import codecs
-import contextlib
 import functools
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-import numpy as np
-
 from goco_mpi.config.data_keys import SEPARATOR_NAMES
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.text_files import line_end
-from goco_mpi.data.tables.arrays import cut_into_words, is_utf8
 from goco_mpi.data.tables.cells import FALSE, NO_NUMBER, TRUE
 from goco_mpi.data.tables.columns import MAX_COLUMNS, folded
 from goco_mpi.errors import InputError
@@ -26,42 +22,6 @@ EXAMINED_COLUMNS = 100
 
 _VALUE = re.compile(r"[-+\u2212]?[.,]?\d[-+\d\s.,:/eETZ]*|-?[iI]nf|" + "|".join(TRUE + FALSE))
 """A number, date or boolean, as opposed to a name."""
-_WINDOWS = "".join(bytes([byte]).decode("cp1252", "ignore") or chr(byte) for byte in range(256))
-"""The character of each byte in Windows-1252, or in Latin-1 if it has none there."""
-_ESCAPED = 0xDC00
-"""The handler ``surrogateescape`` adds this to a byte."""
-
-
-def decoded(text: bytes, encoding: str | None) -> str:
-    r"""Return text in an encoding; by default UTF-8, in which other bytes are read as Windows-1252.
-
-    Examples
-    --------
-    >>> decoded(b"K\xf6ln", None) == decoded(b"K\xc3\xb6ln", None)
-    True
-    """
-    if encoding is not None:
-        return text.decode("utf-8" if _is_unicode(encoding) else encoding)
-    with contextlib.suppress(UnicodeDecodeError):
-        return text.decode()
-    found = text.decode(errors="surrogateescape")
-    if len(found) == len(text):  # no character is in UTF-8
-        return codecs.charmap_decode(text, "strict", _WINDOWS)[0]
-    for byte in range(128, 256):
-        found = found.replace(chr(_ESCAPED + byte), _WINDOWS[byte])
-    return found
-
-
-def as_utf8(text: bytes, encoding: str | None) -> bytes:
-    """Return `decoded` text as UTF-8. If it is that already, this takes neither a copy nor Python's lock."""
-    is_ascii = np.frombuffer(text, np.uint8).max(initial=0) < 128
-    if is_ascii or (_is_unicode(encoding or "utf-8") and is_utf8(cut_into_words(text, [len(text)]))):
-        return text
-    return decoded(text, encoding).encode()
-
-
-def _is_unicode(encoding: str) -> bool:
-    return codecs.lookup(encoding).name.startswith("utf")
 
 
 @dataclass(frozen=True)
@@ -112,6 +72,7 @@ def find_layout(
     ----------
     subject : str
     text : bytes
+        In the encoding of ``config``.
     is_all : bool
         Whether there is no more text.
     config : DataConfig
@@ -181,7 +142,7 @@ def _lines(subject: str, text: bytes, start: int, is_all: bool, separator: str, 
         stop = line_end(text, start, start, separator.encode() if config.has_quotes else b"") or is_all * len(text)
         if not stop:
             break
-        line = decoded(text[start:stop], config.encoding).rstrip("\r\n")
+        line = text[start:stop].decode(config.encoding or "utf-8").rstrip("\r\n")
         if line.count(separator) >= MAX_COLUMNS:
             raise InputError(f"{subject} must have at most {MAX_COLUMNS} columns. Got {line.count(separator) + 1}.")
         check_columns(subject, line.count(separator) + 1)

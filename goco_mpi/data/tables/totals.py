@@ -38,10 +38,12 @@ class Totals(NamedTuple):
 
     n_rows: int = 0
     n_bytes: int = 0
-    first: bytes = b""
+    first: str = ""
 
 
-def find_totals(end: bytes, separator: str, is_whole: bool, all_rows: Callable[[], bytes | None]) -> Totals:
+def find_totals(
+    end: bytes, separator: str, is_whole: bool, all_rows: Callable[[], bytes | None], codec: str = "utf-8"
+) -> Totals:
     r"""Return the totals at the ``end`` of a file.
 
     Unless the end ``is_whole``, ``all_rows`` is asked for the text of a file that may have totals, and may decline.
@@ -52,8 +54,9 @@ def find_totals(end: bytes, separator: str, is_whole: bool, all_rows: Callable[[
     [8, 0]
     """
     lines = [line for line in _LINE.finditer(end) if line[0].strip(b' \t"\x1a' + separator.encode())][not is_whole :]
+    decoded = [line[0].decode(codec, "replace") for line in lines]  # the reader of the block refuses wrong bytes
     try:
-        rows = [next(csv.reader([line[0].decode(errors="replace")], delimiter=separator)) for line in lines]
+        rows = [next(csv.reader([line], delimiter=separator)) for line in decoded]
     except csv.Error:
         return Totals()
     most = 0
@@ -64,13 +67,13 @@ def find_totals(end: bytes, separator: str, is_whole: bool, all_rows: Callable[[
         n_rows += 1
     may_have_totals = n_rows or (most and not is_whole and _exceeds(rows[-1], rows[:-1]))
     if may_have_totals and not is_whole and (text := all_rows()) is not None:
-        return find_totals(text, separator, True, all_rows)
+        return find_totals(text, separator, True, all_rows, codec)
     if is_whole and n_rows < most and _has_sums(rows[-1 - n_rows], rows[: -1 - n_rows]):
         n_rows += 1
     else:
         while n_rows and not _fit_labels(rows[-n_rows:], rows[:-n_rows], is_whole):
             n_rows -= 1
-    return Totals(n_rows, len(end) - lines[-n_rows].start(), lines[-n_rows][0]) if n_rows else Totals()
+    return Totals(n_rows, len(end) - lines[-n_rows].start(), decoded[-n_rows]) if n_rows else Totals()
 
 
 def _first_word(row: _Row) -> int | None:

@@ -50,6 +50,7 @@ def stamp_of_files(config: DataConfig) -> str | None:
         (
             config.source,
             config.target,
+            *filter(None, [config.encoding]),  # it may change with --resume
             paths,
             [(one.st_ino, one.st_size, one.st_mtime_ns, one.st_ctime_ns) for one in found],
         )
