@@ -81,19 +81,16 @@ def test_other_keys_come_first(keys):
 
 
 @pytest.mark.variants("all")
-@pytest.mark.parametrize(
-    ("amounts", "dtype"), [(NUMBERS, "float32"), (NUMBERS / 7, "float64"), (NUMBERS * 10**5, "float64")]
-)
-def test_init_names_the_columns_and_a_script_can_overrule_it(monkeypatch, capsys, amounts, dtype):
+def test_init_names_the_columns_and_a_script_can_overrule_it(monkeypatch, capsys):
     for name in "MANY_FEATURES", "FEWEST_HASHES":
         monkeypatch.setattr(first_look, name, 1024)
     monkeypatch.setattr(first_look, "SMALL_EFFECT", 2.0)
     monkeypatch.setattr("goco_mpi.linear.precision.MANY_ROWS", 1000)
     monkeypatch.setattr("goco_mpi.linear.precision.MAX_WHOLE", 1000)
-    assert main(["init", write(COLUMNS["words"], amount=amounts), "--target=y"]) == 0
+    assert main(["init", write(COLUMNS["words"], amount=NUMBERS), "--target=y"]) == 0
     Path("e.toml").write_text(text := capsys.readouterr().out)
     data = tomllib.loads(text)["data"]
-    assert (data["max_categories"], data["dtype"]) == (1024, dtype)
+    assert (data["max_categories"], data["dtype"]) == (1024, "float64")  # further rows may have more digits
     assert data["n_categories"] == {"item": len(set(NUMBERS))}
     Path("edited.toml").write_text(text.replace("max_categories = 1024", "max_categories = 5000"))
     assert read_config("e.toml").method.tolerance == "auto"
