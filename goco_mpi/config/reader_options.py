@@ -58,6 +58,9 @@ class ReaderOption(enum.StrEnum):
     TOTALS_AS_ROWS = enum.auto()
     """As ``data.skip_totals = false``."""
     FEWER_FORMS = enum.auto()
-    """Dates such as ``Jun 21 2021`` and amounts such as ``USD 6`` are words, and a dash in a target is always a gap."""
+    """Dates such as ``Jun 21 2021`` and amounts such as ``USD 6`` are words, and a dash in a target is always a gap.
+
+    Labels such as ``?`` and amounts such as ``1.284 €`` are not refused.
+    """
     UNCHECKED_NAMES = enum.auto()
     """``data.source`` may be a table with versions, or hide a directory. ``data.n_categories`` may have any names."""

@@ -98,6 +98,8 @@ class RunSamples(Samples):
         if is_unbounded(self.objective, strength, is_table=prepared.encoding is not None):
             has_errors = bool(self.config.model.standard_errors)
             prepared = examined(prepared, self._value_counts(train, owned, group), self.intercept, has_errors)
+            if strength:  # any penalty gives a finite optimum
+                prepared = replace(prepared, warning=None)
         if (encoding := encoding_of(source)) is not None:
             prepared = with_groups(
                 prepared,

@@ -142,10 +142,13 @@ class _Table:
         found, columns = self._found, self._chosen(MAX_SHOWN)
         has_intercept = found.has_intercept or bool(self._changes.bases)
         rows, nested = [self._row(INTERCEPT)] * has_intercept, list[int]()
+        hashed = {one.name for one in self._encoding.categorical if one.n_hashes} if self._encoding else set()
         for column in columns:
             own = [self._row(feature) for feature in column.features]
             if column.n_values:
                 values = f"{column.n_values:,} value{'s' * (column.n_values > 1)}"
+                if column.name in hashed:
+                    values = f"hashed into {column.n_values:,} features"
                 own.insert(0, {"name": f"{printable(column.name)} ({values})"})
             nested += range(len(rows) + 1, len(rows) + len(own))
             rows += [own[0] | {"spread": _number(column.spread, 3)}, *own[1:]]

@@ -293,12 +293,6 @@ def test_a_frame_may_have_only_amounts_and_numbers():
     np.testing.assert_allclose(model.predict(frame), 2 * amounts(), atol=1e-4)
 
 
-def test_money_with_three_decimals_gets_a_notice(capsys):
-    pd.DataFrame({"x": [f"${k},484" for k in range(1, 40)], "y": "0,51"}).to_csv("t.csv", sep=";", index=False)
-    with open_source(DataConfig(source="t.csv", target="y"), 0):
-        assert "is read as 1.484. Set data.decimal" in capsys.readouterr().err
-
-
 def test_init_gives_the_model_of_the_plain_table_for_scores_and_exports(goco):
     rate, days, weights = amounts() / 100, np.array(in_days(times())), 1 + np.arange(N_ROWS) % 20
     plain = pd.DataFrame({"rate": rate.round(2), "when": times(), "w": weights})

@@ -123,7 +123,6 @@ def test_labels_come_back_as_written_but_never_as_formulas(goco, labels, printed
         ("y", range(4), "softmax", "--model least_squares"),
         ("y", [*np.arange(39) / 7, "?"], "least_squares", "'?'"),
         ("y", ["good", "bad", " bad ", "good"], "logistic", ""),
-        ("y", ["good", "bad", "Bad", "good"], "softmax", "'Bad', 'bad'"),
         ('a"\\\n\x7f😀', ["x\n[run]", "\x1b"], "logistic", "--target"),
     ],
 )

@@ -30,6 +30,8 @@ CURRENCIES = (
     "BRL",
     "MXN",
 )
+POINT_SIGNS = ("$", "US$", "£", "¥", "₹", "USD", "GBP", "JPY", "CNY", "INR", "AUD", "NZD")
+"""Currencies that are usually written with a decimal point, and with commas between thousands."""
 _CURRENCY = "|".join(CURRENCIES)
 _SPACE = "[ \N{NO-BREAK SPACE}\N{NARROW NO-BREAK SPACE}]?"
 _MINUS = "[-+\N{MINUS SIGN}]?"
@@ -58,6 +60,11 @@ def sign_of(words: Any) -> str:
         return ""
     is_plain, is_negative = matching(words, r"^\d[\d.,]*$"), matching(words, r"^\(\d[\d.,]*\)$")
     return BRACKETS if is_plain.any() and is_negative.any() and (is_plain | is_negative).mean() > 0.5 else ""
+
+
+def is_money(sign: str) -> bool:
+    """Return whether a sign is that of a currency."""
+    return sign not in ("", PERCENT, BRACKETS)
 
 
 def _are_codes(words: Any, currency: str) -> bool:
