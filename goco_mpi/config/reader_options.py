@@ -60,7 +60,7 @@ class ReaderOption(enum.StrEnum):
     FEWER_FORMS = enum.auto()
     """Dates such as ``Jun 21 2021`` and amounts such as ``USD 6`` are words, and a dash in a target is always a gap.
 
-    Labels such as ``?`` and amounts such as ``1.284 €`` are not refused.
+    Labels such as ``?`` and amounts such as ``1.284 €`` are not refused. A no-break space is no ordinary one.
     """
     UNCHECKED_NAMES = enum.auto()
     """``data.source`` may be a table with versions, or hide a directory. ``data.n_categories`` may have any names."""

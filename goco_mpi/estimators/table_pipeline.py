@@ -118,6 +118,8 @@ def _to_words(column: Column, encoding: Encoding) -> Steps:
     if encoding.as_printed:
         for pattern, shorter in cells.SHORTER_TIMES.items():
             steps += _on_text("replace", pattern, shorter, regex=True)
+    if encoding.has_plain_spaces:
+        steps += _on_text("replace", cells.NO_BREAK_SPACE, " ", regex=True)
     if column.n_digits > 0:
         for length in range(1, column.n_digits):
             steps += _on_text(

@@ -7,7 +7,7 @@ import pandas as pd
 import pytest
 from sample_files import read_all
 
-from goco_mpi import InputError, load_model
+from goco_mpi import InputError, LinearRegression, load_model
 from goco_mpi.cli.main import main
 from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import DataConfig
@@ -106,6 +106,18 @@ def test_a_target_without_values_gets_no_advice_to_skip_rows(mark):
     with pytest.raises(InputError, match=r"'y' is missing in all rows.* Choose another data\.target") as caught:
         look_at(DataConfig(source="t.csv", target="y"))
     assert "skip_unlabelled" not in str(caught.value)
+
+
+def test_a_no_break_space_makes_no_other_category(capsys):
+    towns = np.array(["New York", "New\xa0York", "New\u202fYork", "Ulm"])
+    write(x=towns[ROWS % 4], y=np.where(ROWS % 4 == 3, 1.5, 7.5))
+    model, new = LinearRegression().fit("t.csv", "y"), pd.DataFrame({"x": towns})
+    assert model.encoding_.feature_names() == ["x=New York", "x=Ulm"]
+    assert not capsys.readouterr().err
+    for one in model, model.to_sklearn():
+        np.testing.assert_allclose(one.predict(new), [7.5, 7.5, 7.5, 1.5], atol=1e-4)
+    with open_source(DataConfig(source="t.csv", target="y", **EARLIER), 0) as earlier:
+        assert earlier.categories == (tuple(towns),)
 
 
 def run(capsys, *keys):

@@ -41,6 +41,7 @@ TRUE, FALSE = ("True", "true", "TRUE"), ("False", "false", "FALSE")
 ISO = "ISO8601"
 WHOLE_WITH_POINT = r"^(-?\d+)\.0$"
 """A code such as 7 becomes 7.0 if pandas has read its column with gaps."""
+NO_BREAK_SPACE = "[\N{NO-BREAK SPACE}\N{NARROW NO-BREAK SPACE}]"
 SHORTER_TIMES = {
     r"^((?:\d{4}-\d\d-\d\d[ T])?\d\d:\d\d:\d\d)(?:\.0+|(\.\d*[1-9])0+)(Z|[-+][\d:]+)?$": r"\1\2\3",
     r"^(\d{4}-\d\d-\d\d)[ T]00:00:00$": r"\1",
@@ -155,6 +156,13 @@ def categories_of(text: Words, missing: tuple[str, ...], shortens_times: bool = 
         for pattern, shorter in SHORTER_TIMES.items():
             words = pc.replace_substring_regex(words, pattern, shorter)
     return Words(codes, words)
+
+
+def with_plain_spaces(text: Words) -> Words:
+    """Return words with ordinary spaces in the place of no-break spaces, which come with text from web pages."""
+    if text_of(text.words)[0].max(initial=0) < 128:
+        return text
+    return Words(text.codes, pc.replace_substring_regex(text.words, NO_BREAK_SPACE, " "))
 
 
 def has_character(words: Any, character: str) -> bool:

@@ -184,4 +184,5 @@ class TableSummary:
         marks = tuple((one.name, one.missing) for one in others if one.missing)
         names["other_signs"] = tuple((one.name, one.sign) for one in others if one.sign)
         names |= {"marks_by_value": plan.marks_by_value, "as_printed": plan.as_printed, "time_unit": "us"}
+        names["has_plain_spaces"] = plan.has_plain_spaces
         return Encoding(tuple(columns), plan.decimal, plan.missing, spellings, other_marks=marks, **names)
