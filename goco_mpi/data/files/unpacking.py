@@ -3,7 +3,7 @@
 import importlib
 import re
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 from goco_mpi.data.input_file import InputFile, as_input_error
 from goco_mpi.errors import InputError
@@ -36,17 +36,27 @@ def unpacked_chunks(file: InputFile, size: int) -> Chunks:
     """Yield the content of a file in chunks of a size."""
     compression = compression_of(file.read(8))
     position = file.seek(0)
-    with as_input_error(f"{file.subject} is damaged"), _opened(file, compression) as stream:
+    with as_input_error(f"{file.subject} is damaged"), _opened(file, compression, size) as stream:
         while chunk := stream.read(size):
             yield position, chunk
             position = file.tell()
 
 
-def _opened(file: InputFile, compression: str | None) -> Any:
+class _ShortReads(NamedTuple):
+    """A file that keeps a decompressor from reading far ahead, as the estimates of rows need its position."""
+
+    file: InputFile
+    most: int
+
+    def read(self, size: int) -> bytes:
+        return self.file.read(min(size, self.most))
+
+
+def _opened(file: InputFile, compression: str | None, size: int) -> Any:
     if compression is None:
         return file
     try:
-        return importlib.import_module(f"compression.{compression}").open(file)
+        return importlib.import_module(f"compression.{compression}").open(_ShortReads(file, max(size // 16, 256)))
     except ImportError:
         raise InputError(
             f"{file.subject} needs {compression}, which this Python was built without. Unpack it."
