@@ -57,6 +57,7 @@ spec:
                   [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
                   "$@" &
                   run=$!
+                  [ -z "$stopped" ] || stop # the signal came before the process was known
                   while kill -0 "$run" 2>/dev/null && [ "$over_s" -le 20 ]; do
                       sleep 0.2
                       pauses=$((pauses + 1))
@@ -85,7 +86,8 @@ spec:
                   fi
                   return "$code"
               }
-              trap 'stopped=yes; [ -z "$run" ] || kill "$run" || true' TERM # only this shell receives it
+              stop() { stopped=yes; [ -z "$run" ] || kill "$run" || true; }
+              trap stop TERM # only this shell receives it
               out=runs/train
               supervise mpiexec -n 4 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/train.toml --out "$out" --ranks 4 --resume || exit
               [ -z "$unfinished" ] || exit 143 # a new pod continues the run

@@ -57,6 +57,7 @@ spec:
                   [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
                   "$@" &
                   run=$!
+                  [ -z "$stopped" ] || stop # the signal came before the process was known
                   while kill -0 "$run" 2>/dev/null && [ "$over_s" -le 20 ]; do
                       sleep 0.2
                       pauses=$((pauses + 1))
@@ -85,7 +86,8 @@ spec:
                   fi
                   return "$code"
               }
-              trap 'stopped=yes; [ -z "$run" ] || kill "$run" || true' TERM # only this shell receives it
+              stop() { stopped=yes; [ -z "$run" ] || kill "$run" || true; }
+              trap stop TERM # only this shell receives it
               out=runs/weak_scaling/1
               supervise mpiexec -n 1 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 1 --resume --set data.synthetic.n_samples=10000 --set data.shards=8 || exit
               [ -z "$stopped" ] || exit 143

@@ -119,6 +119,7 @@ supervise() { # supervise COMMAND...: launch the run in $out, and return the exi
     [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
     "$@" &
     run=$!
+    [ -z "$stopped" ] || stop # the signal came before the process was known
     while kill -0 "$run" 2>/dev/null && [ "$over_s" -le 20 ]; do
         sleep 0.2
         pauses=$((pauses + 1))

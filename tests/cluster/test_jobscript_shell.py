@@ -272,6 +272,13 @@ def test_signal_just_before_a_run_is_not_lost(shell, scheduler):
     assert [call[2] for call in shell.calls()] == ["info"]
 
 
+@pytest.mark.parametrize("scheduler", ["pbs", "lsf"])
+def test_signal_while_the_launcher_starts_is_not_lost(shell, scheduler):
+    # The script gets the signal after it has started the launcher, and before it has noted that process.
+    Path("site.sh").write_text("""set -T; trap '[[ $BASH_COMMAND != "run=\\$!" ]] || kill -USR1 $$' DEBUG\n""")
+    assert shell.run(scheduler, "small.toml", "--prologue", "site.sh", behaviour="wait")[0] == 0
+
+
 def test_run_without_checkpoint_is_not_requeued(shell: Shell) -> None:
     shell.run("slurm", "small.toml", "--requeue", behaviour="137")
     assert shell.requeued() == []

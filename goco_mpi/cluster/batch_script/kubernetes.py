@@ -151,7 +151,8 @@ def _script(job: Job, cores: int) -> list[str]:
         "done",
         f"end=$(($(date +%s) + {job.time_s})) # goco stops before and saves its result",
         *SUPERVISE.splitlines(),
-        """trap 'stopped=yes; [ -z "$run" ] || kill "$run" || true' TERM # only this shell receives it""",
+        'stop() { stopped=yes; [ -z "$run" ] || kill "$run" || true; }',
+        "trap stop TERM # only this shell receives it",
         *runs,
     ]
 

@@ -34,6 +34,7 @@ supervise() {{ # supervise COMMAND...: launch the run in $out, and return the ex
     [ -z "$absent" ] || {{ echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }}
     "$@" &
     run=$!
+    [ -z "$stopped" ] || stop # the signal came before the process was known
     while kill -0 "$run" 2>/dev/null && [ "$over_s" -le {GRACE_S} ]; do
         sleep 0.2
         pauses=$((pauses + 1))
@@ -63,7 +64,9 @@ supervise() {{ # supervise COMMAND...: launch the run in $out, and return the ex
     return "$code"
 }}
 """
-"""Reads ``out`` and ``stopped``. Sets ``run`` to the launcher's process, and ``absent`` to the frozen ranks' hosts.
+"""Reads ``out`` and ``stopped``, and calls ``stop``, which passes a signal on.
+
+Sets ``run`` to the launcher's process, and ``absent`` to the frozen ranks' hosts.
 
 ``unfinished`` is ``signal`` or ``scheduler`` if that has stopped a run, or kept it from starting. No run follows then.
 """
