@@ -19,7 +19,7 @@ import numpy as np
 from rich.progress import BarColumn, Progress, TextColumn
 
 from goco_mpi.config.reading import read_config
-from goco_mpi.errors import GocoError
+from goco_mpi.errors import POOR_RESULT, GocoError
 from goco_mpi.pieces.piece_holders import default_n_pieces
 from goco_mpi.record import status_files
 from goco_mpi.record.run_directory import RunRecord, read_run
@@ -131,7 +131,7 @@ def main() -> None:
         command += [str(options.experiment), *settings, "--out", str(out), "--force", "--quiet"]
         with subprocess.Popen(command) as process:
             follow(process, out, bars)
-        if process.returncode:
+        if process.returncode not in (0, POOR_RESULT):  # a biased baseline belongs in the comparison
             sys.exit(process.returncode)  # goco has said why
         return out
 

@@ -158,7 +158,8 @@ def train(
             resume_point = directory.prepare(resolved, verbose)
             if resume_point.is_finished:
                 signals.share(session)
-                return session.from_root(lambda: replace(read_result(directory.path), absent={}))
+                finished = session.from_root(lambda: read_result(directory.path))
+                return replace(finished, absent={}, record=finished.record if session.root else None)
             shared = _SharedResult(session, signals, resolved, directory)
             save_first = partial(directory.save_first, resolved, verbose)
             with directory.running() as writer:
@@ -257,7 +258,7 @@ def minimize(
         session.warn_of_hosts(layout.hosts_notice)
         local = session.on_all_ranks(lambda: _custom_objective(objective, start, shards, layout, session.rank))
         observers = [] if callback is None else [CallAfterRound(callback)]
-        shared = _SharedResult(session, signals, config)
+        shared = _SharedResult(session, signals, config, needs_goal=True)
         with graph_of(session, layout) as graph:
             control = Control(observers, requests, publish=shared.publish)
             minimize_problem(session, RankInput(layout, local, start, graph=graph), control)
@@ -420,9 +421,15 @@ class _SharedResult:
     result: Result
 
     def __init__(
-        self, session: "Session", signals: "StopSignals", config: "RunConfig", directory: "RunDirectory | None" = None
+        self,
+        session: "Session",
+        signals: "StopSignals",
+        config: "RunConfig",
+        directory: "RunDirectory | None" = None,
+        needs_goal: bool = False,
     ) -> None:
         self._session, self._signals, self._config, self._directory = session, signals, config, directory
+        self._needs_goal = needs_goal
         self._first: Result | None = None
 
     def publish(self, outcome: "Outcome | None") -> None:
@@ -439,7 +446,7 @@ class _SharedResult:
             of_root.update(stacked_params=writable(final.stacked_params, out), record=record)
             if final.lost is not None and record is None and self._first is not None:
                 return after_loss(self._first, final)
-            return replace(result_of(config, final), problem=None if record is None else record["problem"])
+            return result_of(config, final, record, self._needs_goal)
 
         shared = self._session.from_root(result)
         self._first, self.result = self._first or shared, replace(shared, **of_root)

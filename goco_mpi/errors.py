@@ -11,6 +11,8 @@ from typing import Any, Protocol
 NETWORK_FAULTS = errno.ENOTCONN, errno.ESHUTDOWN, errno.ETIMEDOUT, errno.EHOSTDOWN
 DISK_FAULTS = errno.EIO, errno.ESTALE, *NETWORK_FAULTS
 """The errors with which a disk or a mount fails, whatever the path is."""
+STOPPED, POOR_RESULT = 3, 4
+"""The exit codes of a run that was stopped from outside, and of one that is biased or far from converged."""
 
 
 class GocoError(Exception):

@@ -19,12 +19,13 @@ def run_directory_of(options: argparse.Namespace) -> Path:
 
 
 def first_lines(options: argparse.Namespace, n_ranks: int) -> list[str]:
-    """Return the method that goco chose, and why, and facts about the experiment that may have been overlooked."""
+    """Return why goco has chosen another method than the default, and facts that may have been overlooked."""
+    from goco_mpi.config.default_method import EXACT
     from goco_mpi.config.notices import notices, simulation_notices
     from goco_mpi.config.reading import default_method_of, read_config
 
     chosen = default_method_of(options.experiment, options.set)
-    lines = [] if chosen is None else [f"method.kind = '{chosen[0]}', as {chosen[1]}."]
+    lines = [] if chosen is None or chosen[0] == EXACT else [f"method.kind = '{chosen[0]}', as {chosen[1]}."]
     config, is_real = read_config(options.experiment, options.set, quiet=True), options.command == "run"
     lines += notices(config, n_ranks, is_real) + ([] if is_real else simulation_notices(config, options.time))
     return [f"goco: {line}" for line in lines]
@@ -33,10 +34,10 @@ def first_lines(options: argparse.Namespace, n_ranks: int) -> list[str]:
 def print_result(out: Path) -> None:
     """Print the result in a run directory in one line, and how to go on."""
     from goco_mpi.record.checkpoint_files import directory_of, newest_number
-    from goco_mpi.record.endings import STOPPED_EARLY
-    from goco_mpi.record.outcome import needs_more_rounds, strength_of
+    from goco_mpi.record.outcome import strength_of
     from goco_mpi.record.problems import absence_text, approximation_text, left_out_text, refit_text
-    from goco_mpi.record.run_directory import absent_ranks, log_loss_text, read_run
+    from goco_mpi.record.result_table import absent_ranks
+    from goco_mpi.record.run_directory import log_loss_text, read_run
     from goco_mpi.record.slow_ranks import slow_text
 
     run = read_run(out)
@@ -75,7 +76,9 @@ def print_result(out: Path) -> None:
         print(left_out_text(result["left_out"]))
     absence = absence_text(absent_ranks(result), result.get("unscored_test_rows"))
     of_fit = refit_text(result), approximation_text(result)
-    for line in filter(None, (*of_fit, run.rank_error_text, slow_text(result), absence, _advice(config, result))):
+    has_failed = run.verdict.problem is not None  # its error has the remedy
+    advice = None if has_failed else _advice(config, result)
+    for line in filter(None, (*of_fit, run.rank_error_text, slow_text(result), absence, advice)):
         print(line)
     if "overfitting" in result:
         from goco_mpi.report.findings.overfitting import overfitting, sentence
@@ -86,10 +89,12 @@ def print_result(out: Path) -> None:
     if config["topology"]["kind"] in OWN_GRAPHS and {"sites", "holders"} <= result.keys():
         print(_sites_text(result["sites"], result["holders"]))
     print(f"record in {out}")
-    more = needs_more_rounds(result["stopped_by"], config) and newest_number(directory_of(out)) > 0
+    if has_failed:
+        return
+    more = _needs_more_rounds(config, result) and newest_number(directory_of(out)) > 0
     if run.run["environment"].get("simulated") and result["stopped_by"] == "time_limit_s":
         print("to continue the run, repeat the command with --resume and a higher stop.time_limit_s")
-    elif more or result["stopped_by"] in STOPPED_EARLY:
+    elif more or result["stopped_by"] == "time_limit_s":
         rounds = f" --set rounds={10 * config['rounds']}" if more else ""
         print(f"to continue the run, repeat the command with --resume{rounds}")
 
@@ -113,6 +118,7 @@ def _ending(config: dict[str, Any], result: dict[str, Any], round_: int) -> str:
     """Return how a run ended, with ``{rounds}`` for its rounds and seconds."""
     from goco_mpi.record.endings import UNFINISHED
     from goco_mpi.record.outcome import needs_more_rounds
+    from goco_mpi.record.result_table import has_nearly_converged
 
     reason = result["stopped_by"]
     if reason in UNFINISHED and reason != "time_limit_s":
@@ -121,18 +127,21 @@ def _ending(config: dict[str, Any], result: dict[str, Any], round_: int) -> str:
         return "converged after {rounds}"
     is_far = reason == "rounds" and result.get("converged") is False
     if reason == "no_progress" or is_far or needs_more_rounds(reason, config):
-        return "not converged after {rounds}"
+        return "nearly converged after {rounds}" if has_nearly_converged(result) else "not converged after {rounds}"
     return "ended after {rounds}" if reason == "rounds" else f"reached stop.{reason} after {{rounds}}"
 
 
 def _advice(config: dict[str, Any], result: dict[str, Any]) -> str | None:
-    """Return the remedy for a run that did not converge, or whose result is in doubt."""
-    from goco_mpi.record.outcome import needs_more_rounds
-
+    """Return the doubt about a successful run, or the remedy if its own ``rounds`` have ended it early."""
     if result.get("warning"):
         return str(result["warning"])
-    if result["stopped_by"] == "no_progress":
-        return "The loss no longer falls, but the gradient is not 0. Raise model.l2."
-    if needs_more_rounds(result["stopped_by"], config):
+    if _needs_more_rounds(config, result):
         return f"It needs more rounds than {config['rounds']}."
     return None
+
+
+def _needs_more_rounds(config: dict[str, Any], result: dict[str, Any]) -> bool:
+    from goco_mpi.record.outcome import needs_more_rounds
+    from goco_mpi.record.result_table import has_nearly_converged
+
+    return needs_more_rounds(result["stopped_by"], config) and not has_nearly_converged(result)

@@ -95,7 +95,7 @@ class ModelPass:
         from goco_mpi.data.readers.formats import find_files
         from goco_mpi.estimators.trained_model import read_model
 
-        self.model = model = read_model(options.run)
+        self.model = model = read_model(options.run, None if options.allow_failed else "--allow-failed")
         if launcher.inspect().rank == 0:  # every rank reads the model
             for doubt in model.doubts:
                 notify(doubt)

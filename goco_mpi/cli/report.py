@@ -160,14 +160,16 @@ def _write_coefficients(options: argparse.Namespace) -> None:
 
     (directory,) = options.runs
     found = coefficients.read(directory).relative_to(options.base)
-    record = {} if is_fit(directory) else read_run(directory).run
+    run = None if is_fit(directory) else read_run(directory)
+    if run is not None and not options.allow_failed:
+        run.verdict.check_model(directory, "--allow-failed")
     output = Output(options.coefficients, found.titles, options.raw, of_coefficients=True)
     output.check(options.force, [str(path) for path in directory.glob("*.csv")])
     with output.opened() as write:
         for part in found.parts():
             write(output.rows(part))
     print(f"coefficients in {options.coefficients}")
-    for notice in filter(None, (*found.doubts, *found.notices, approximation_text(record.get("result", {})))):
+    for notice in filter(None, (*found.doubts, *found.notices, run and approximation_text(run.run["result"]))):
         notify(notice)
 
 

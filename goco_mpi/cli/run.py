@@ -7,7 +7,7 @@ from pathlib import Path
 
 from goco_mpi.cli import experiment_commands
 from goco_mpi.cli.progress import Progress
-from goco_mpi.errors import InputError, RunError, as_disk_error
+from goco_mpi.errors import InputError, as_disk_error
 from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.watchdog import limited_start
@@ -39,14 +39,14 @@ def run(options: argparse.Namespace) -> int:
         )
     if result.record is not None and not options.quiet:
         _print_result(out)
-    if result.problem is not None:
-        error = RunError(result.problem)
-        error.silent = result.record is None  # only the rank that wrote the record prints the error
-        raise error
     if options.ends_process:
-        exit_hooks.note_command(0)
-        if result.message == STATUS["signal"][1]:  # a pool waits for ever if the signal has ended its workers
-            exit_hooks.limit_exit()
+        exit_hooks.note_command(result.exit_code)
+        if result.status == STATUS["signal"][0]:  # a pool waits for ever if the signal has ended its workers
+            exit_hooks.limit_exit(result.exit_code)
+    if result.problem is not None:
+        from goco_mpi.record.verdict import Verdict  # the other ranks of a healthy run do not need it
+
+        Verdict(result.exit_code, result.problem).check_run(out, silent=result.record is None)
     return 0
 
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from goco_mpi.cli import experiment_commands
 from goco_mpi.data.tasks import notify
-from goco_mpi.errors import InputError, RunError, advice_for
+from goco_mpi.errors import InputError, advice_for
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -27,7 +27,6 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.data.decisions import check_new_output, decided
     from goco_mpi.record import run_directory
     from goco_mpi.record.claim import Claim
-    from goco_mpi.record.problems import find_problem
     from goco_mpi.record.resumed_experiment import with_recorded_decisions
     from goco_mpi.simulate.checkpoint import resume
     from goco_mpi.simulate.checkpoint.simulation_checkpoints import DirectoryCheckpoints
@@ -51,7 +50,6 @@ def run(options: argparse.Namespace) -> int:
         if options.resume and resume.is_finished(out, job, earlier):
             _check_data(job, earlier)
             print(f"goco: {str(out)!r} is finished, and is not run again.", file=sys.stderr, flush=True)
-            result = run_directory.read_run(out).run["result"]
         else:
             run_directory.check_output(out, options.force or options.resume)
             if not earlier:
@@ -68,12 +66,11 @@ def run(options: argparse.Namespace) -> int:
                     else:
                         outcome = simulate_experiment(config, options.ranks, progress.show, checkpoints)
             replaces = options.force or options.resume
-            result = run_directory.write_run(out, config, environment, outcome, replaces, claim.check)
+            run_directory.write_run(out, config, environment, outcome, replaces, claim.check)
             checkpoints.note_record(outcome.stopped_by)
     if not options.quiet:
         experiment_commands.print_result(out)
-    if (problem := find_problem(config, result, out)) is not None:
-        raise RunError(problem)
+    run_directory.read_run(out).verdict.check_run(out)
     if (speed := environment.get("simulator")) and not options.quiet:
         print(f"simulated {speed['rounds']} rounds in {speed['seconds']:.1f} s: {speed['rate']:.0f} per second")
     return 0

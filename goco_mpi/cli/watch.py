@@ -81,6 +81,7 @@ def _has_result(out: Path, status: JobStatus) -> bool:
 def _print_result(out: Path) -> int:
     from goco_mpi.cli.experiment_commands import print_result
     from goco_mpi.record import fit_directory, loop_directory
+    from goco_mpi.record.run_directory import read_run
 
     if loop_directory.is_loop(out):
         from goco_mpi.report import loop_table
@@ -92,6 +93,8 @@ def _print_result(out: Path) -> int:
         fit_table.print_fit(out)
     else:
         print_result(out)
+        if problem := read_run(out).verdict.problem:
+            print(problem)
     return 0
 
 

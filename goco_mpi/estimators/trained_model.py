@@ -32,7 +32,7 @@ from goco_mpi.record.run_directory import PREPARATION, read_result_params, read_
 Model = LogisticRegression | LinearRegressor
 
 
-def load_model(run: str | Path) -> Model:
+def load_model(run: str | Path, *, allow_failed: bool = False) -> Model:
     """Return the trained model of a run directory as a fitted estimator.
 
     Its parameters are the mean of all ranks' parameters. It takes features as they are in the data source: a scaling by
@@ -42,6 +42,8 @@ def load_model(run: str | Path) -> Model:
     ----------
     run : path
         Written by ``goco run``, or by an estimator with ``out``.
+    allow_failed : bool
+        Whether to accept a run that was stopped from outside, has diverged, is biased or is far from converged.
 
     Returns
     -------
@@ -51,14 +53,14 @@ def load_model(run: str | Path) -> Model:
     Raises
     ------
     InputError
-        If there is no run directory, or no built-in model in it.
+        If there is no run directory, or no built-in model in it, or if the run has failed.
 
     Warns
     -----
     UserWarning
-        If the run is unfinished, as after a signal or a time limit.
+        If ``stop.time_limit_s`` has left the run unfinished, or if it has failed and that is allowed.
     """
-    trained = read_model(Path(run))
+    trained = read_model(Path(run), None if allow_failed else "allow_failed=True")
     for doubt in trained.doubts:
         warnings.warn(doubt, stacklevel=2)
     model: Model = trained.estimator
@@ -147,8 +149,11 @@ class TrainedModel:
         return np.asarray(special.softmax(outputs, axis=1))
 
 
-def read_model(directory: Path) -> TrainedModel:
-    """Return the model of a run or fit directory; see `load_model`."""
+def read_model(directory: Path, override: str | None = None) -> TrainedModel:
+    """Return the model of a run or fit directory; see `load_model`.
+
+    A failed run is refused with the advice to pass the option ``override``. Without one it is accepted, with a doubt.
+    """
     doubts, lacks_latest, has_asked, way = [], False, False, " Continue it with --resume."
     if fit_directory.is_fit(directory):
         fit, params = fit_directory.read(directory), fit_directory.read_table(directory)
@@ -167,8 +172,11 @@ def read_model(directory: Path) -> TrainedModel:
                 f"The run {str(directory)!r} has no model yet: it stopped before it chose its penalty. Continue it "
                 "with --resume."
             )
-        if record.unfinished:
-            doubts, way = [record.unfinished], ""
+        verdict = record.verdict
+        if override is not None:
+            verdict.check_model(directory, override)
+        if doubt := record.unfinished or verdict.problem:
+            doubts, way = [doubt], ""
         if path is not None and path["chosen"] is None:
             doubts.append(f"The run {str(directory)!r} has the best model so far of a search that was stopped.{way}")
         config, params = readable_config(run["config"]), read_result_params(directory)

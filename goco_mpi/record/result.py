@@ -1,8 +1,11 @@
 """The `Result` that `goco_mpi.train` and `goco_mpi.minimize` return, and how it follows from an outcome or a record."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+
+from goco_mpi.errors import POOR_RESULT
 
 if TYPE_CHECKING:
     import numpy as np
@@ -46,9 +49,9 @@ class Result:
     n_rounds : int
         Rounds that the experiment allows.
     success : bool
-        Whether the run reached the goal in ``[stop]``, or completed its rounds if there is none, and the loss is not
-        higher than at the start. False if the run was stopped from outside, or if the shards of late ranks have
-        counted too little.
+        Whether ``goco run`` would end with 0. False if the run has diverged, is biased, was stopped from outside, or is
+        far from converged although no limit of yours has ended it. For `minimize`, as in SciPy, it is also false if
+        ``method.tolerance`` or a goal in ``stop`` was not reached.
     status : int
         The reason for which the run ended: 0 after all rounds, otherwise a number of `STATUS`.
     message : str
@@ -60,13 +63,12 @@ class Result:
     ranks : list of dict
         As in ``ranks.csv``: the counts of each rank.
     problem : str or None
-        The reason for which the result is of no use: the loss is higher than at the start, or data were lost with
-        failed ranks. Only for runs with a run directory.
+        The reason for which the run has no success, and the remedy. Only for runs with a run directory.
     stacked_params : ndarray of shape (n_ranks, n_params) or None
         The parameters of every rank; on one rank only. Above 64 MiB it is mapped from a file. The methods
         ``lbfgs`` and ``goco_exact`` give one row for all ranks.
     record : dict or None
-        The result in ``run.json``; on the rank that wrote it.
+        The result in ``run.json``; on one rank only.
     converged : bool or None
         For gossip with a built-in model: whether the estimated remaining error is within ``method.tolerance``, or
         without that key below about 0.1 %.
@@ -79,6 +81,8 @@ class Result:
         The ranks of gossip that were too far behind to count in ``x``.
     absent : dict of int to str
         The hosts of the ranks that did not answer at the end. No further call of MPI may need these ranks.
+    exit_code : int
+        The code with which ``goco run`` would end.
     """
 
     x: "NDArray[np.float64]"
@@ -100,6 +104,7 @@ class Result:
     path: dict[str, Any] | None = None
     left_out: tuple[int, ...] = ()
     absent: dict[int, str] = field(default_factory=dict)
+    exit_code: int = 0
 
 
 def _n_steps(config: "RunConfig", outcome: "Outcome") -> int:
@@ -110,23 +115,35 @@ def _n_steps(config: "RunConfig", outcome: "Outcome") -> int:
     return int(min(most, outcome.history[-1]["round"]) if age_grows(config.method) else most)
 
 
-def result_of(config: "RunConfig", outcome: "Outcome") -> Result:
-    """Return the part of a result that is the same on every rank."""
-    from goco_mpi.record.endings import ASKED_TO_STOP
-    from goco_mpi.record.problems import absence_text, has_diverged, is_proven, left_out_text
+def result_of(
+    config: "RunConfig", outcome: "Outcome", record: Mapping[str, Any] | None = None, needs_goal: bool = False
+) -> Result:
+    """Return the part of a result that is the same on every rank.
 
+    ``record`` is the table ``result`` of a run directory. With ``needs_goal``, a goal that was missed is no success.
+    """
+    from goco_mpi.record.endings import ASKED_TO_STOP
+    from goco_mpi.record.problems import absence_text, left_out_text
+    from goco_mpi.record.result_table import result_table
+    from goco_mpi.record.verdict import has_diverged, is_proven, verdict_of
+
+    facts = record or result_table(config, outcome)
+    verdict = verdict_of(config, facts)
     status, message = STATUS[outcome.stopped_by]
-    is_converged = is_proven(config, outcome.stopped_by, outcome.converged)
-    if outcome.stopped_by == "tolerance" and not is_converged:
+    if outcome.stopped_by == "tolerance" and not is_proven(config, facts):
         message = "The loss has settled within method.tolerance. Its distance from the optimum is unknown."
     has_tolerance = config.method.tolerance is not None
-    is_relevant = has_tolerance or outcome.is_biased or outcome.converged is not False
-    if (outcome.warning and is_relevant) or outcome.stopped_by == "no_progress":
-        message += f" {outcome.warning or 'Compare the gradient with the loss.'}"
+    is_relevant = has_tolerance or verdict.exit_code == POOR_RESULT or outcome.converged is not False
+    if outcome.warning and is_relevant:
+        message += f" {outcome.warning}"
+    elif outcome.stopped_by == "no_progress" and outcome.converged is None:
+        message += " Compare the gradient with the loss."
     has_goal = has_tolerance or config.stop.target_loss is not None or config.stop.gradient_norm is not None
-    reached = outcome.stopped_by in ("target_loss", "gradient_norm", "callback", "tolerance")
-    if has_goal and not reached:
+    lacks_goal = has_goal and outcome.stopped_by not in ("target_loss", "gradient_norm", "callback", "tolerance")
+    if lacks_goal:
         message += f" The goal in {'method.tolerance' if has_tolerance else '[stop]'} was not reached."
+    elif verdict.exit_code == POOR_RESULT and not outcome.is_biased:
+        message += f" The run has not converged in its default of {config.rounds} rounds."
     if outcome.lost is not None:
         message += f" Lost data: {outcome.lost}."
     if outcome.left_out and outcome.stopped_by not in ASKED_TO_STOP:
@@ -134,29 +151,27 @@ def result_of(config: "RunConfig", outcome: "Outcome") -> Result:
     if absence := absence_text(outcome.absent, outcome.unscored):
         message += f" {absence}"
     loss, score = outcome.history[-1]["loss"], outcome.test_score
-    is_diverged = not is_converged and has_diverged(config, loss, outcome.first_loss, outcome.reference_loss)
-    if is_diverged:
+    if has_diverged(config, facts):
         message += " The run diverged: the loss has risen."
     return Result(
         x=outcome.params,
         fun=loss,
         nit=_n_steps(config, outcome),
         n_rounds=config.rounds,
-        success=(reached or not has_goal)
-        and outcome.stopped_by not in ASKED_TO_STOP
-        and outcome.lost is None
-        and not (outcome.is_biased or is_diverged),
+        success=verdict.exit_code == 0 and not (needs_goal and lacks_goal),
         status=status,
         message=message,
         wall_s=outcome.wall_s or 0.0,
         history=list(outcome.history),
         ranks=list(outcome.ranks),
+        problem=None if record is None else verdict.problem,
         converged=outcome.converged,
         test_score=score,
         test_baseline=None if score is None else outcome.test_baseline,
         path=outcome.path,
         left_out=tuple(outcome.left_out),
         absent=outcome.absent,
+        exit_code=verdict.exit_code,
     )
 
 
@@ -175,4 +190,5 @@ def read_result(path: Path) -> Result:
     from goco_mpi.record.run_directory import read_outcome, read_run
 
     run = read_run(path)
-    return result_of(recorded_config(run.run["config"]), read_outcome(run))
+    record = run.run["result"]
+    return replace(result_of(recorded_config(run.run["config"]), read_outcome(run), record), record=record)

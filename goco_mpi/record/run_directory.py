@@ -29,18 +29,19 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.own_model_keys import has_own_model
 from goco_mpi.config.schema import RunConfig, replace, to_dict
-from goco_mpi.core import metrics
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.linear.objectives import score_name
 from goco_mpi.record import command, data_identity
 from goco_mpi.record.endings import unfinished_text
 from goco_mpi.record.outcome import STACKED_BYTES, Outcome, TableRows, stores_one_row
+from goco_mpi.record.result_table import absent_ranks, result_table, suboptimality
 from goco_mpi.record.run_listing import FIRST_PARAMS as FIRST_PARAMS
 from goco_mpi.record.run_listing import MODEL_STATE as MODEL_STATE
 from goco_mpi.record.run_listing import PREPARATION as PREPARATION
 from goco_mpi.record.run_listing import RUN
 from goco_mpi.record.run_listing import START as START
 from goco_mpi.record.software import software
+from goco_mpi.record.verdict import Verdict, verdict_of
 
 SCHEMA_VERSION = 4
 """Version of ``run.json``. Raise it when a key is removed or changes its meaning; a new key needs no new version."""
@@ -48,24 +49,6 @@ SCHEMA_VERSION = 4
 EQUAL_ROWS = ("lbfgs", "goco_exact")
 """The methods for which all rows of ``params.npy`` are equal."""
 
-OPTIONAL_RESULTS = (
-    "test_baseline",
-    "test_log_loss",
-    "refit",
-    "penalty",
-    "path",
-    "overfitting",
-    "deal",
-    "holders",
-    "set_up_s",
-    "job_s",
-    "sites",
-    "rows_missing_before",
-    "knows_test_rows",
-    "score_name",
-    "loss_rows",
-)
-"""The attributes of an outcome that ``run.json`` has unless they are None."""
 HISTORY = (
     "round",
     "wall_s",
@@ -116,7 +99,7 @@ class RunRecord:
         if "rank_loss" not in self.history:
             return ""
         loss, result = float(self.history["rank_loss"][-1]), self.run["result"]
-        error = _suboptimality(loss, result.get("loss_reference", result["loss_start"]), result["loss_optimum"])
+        error = suboptimality(loss, result.get("loss_reference", result["loss_start"]), result["loss_optimum"])
         left = "" if error is None else f", with {100 * error:.3g} % of the initial error left"
         return f"The median rank of {self.name} alone has the loss {loss:.6g}{left}."
 
@@ -169,6 +152,13 @@ class RunRecord:
         return f"{score:.3f}" if abs(score) < 1e6 else f"{score:.3g}"
 
     @property
+    def verdict(self) -> Verdict:
+        """Whether the run has succeeded, by the rules of this release."""
+        from goco_mpi.config.readable_config import readable_config  # most ranks of a run read no experiment file
+
+        return verdict_of(readable_config(self.run["config"]), self.run["result"])
+
+    @property
     def bias(self) -> str:
         """The warning of a run in which some shards have counted too little; empty for other runs."""
         return str(self.run["result"].get("warning", "")) if self.run["result"].get("biased") else ""
@@ -206,7 +196,6 @@ def write_run(
     outcome: Outcome,
     force: bool,
     check: Callable[[], None] = lambda: None,
-    find_problem: Callable[[dict[str, Any]], str | None] | None = None,
 ) -> dict[str, Any]:
     """Write a run directory. The files of an earlier run are replaced when the new ones are complete; all others stay.
 
@@ -221,8 +210,6 @@ def write_run(
         Whether an earlier run directory may be replaced.
     check : callable
         Called right before that. If it raises an error, nothing is replaced.
-    find_problem : callable (result) -> str or None, optional
-        Gives the entry ``problem`` of a final result, by which job scripts judge it.
 
     Returns
     -------
@@ -237,54 +224,14 @@ def write_run(
         If it cannot be written. An earlier run directory then stays unchanged.
     """
     RUN.check(out, force)
-    loss_start, reference = outcome.first_loss, outcome.reference_loss
+    reference = outcome.reference_loss
     history = [
-        {**row, "suboptimality": _suboptimality(row["loss"], reference, outcome.loss_optimum)}
-        for row in outcome.history
+        {**row, "suboptimality": suboptimality(row["loss"], reference, outcome.loss_optimum)} for row in outcome.history
     ]
-    resumed = outcome.resumed_from
-    result = {
-        **{name: history[-1][name] for name in ("loss", "suboptimality", "consensus_distance")},
-        "test_score": outcome.test_score,
-        "loss_start": loss_start,
-        "loss_optimum": outcome.loss_optimum,
-        "rounds": [row["rounds"] for row in outcome.ranks],
-        "wall_s": outcome.wall_s,
-        "step_size": outcome.step_size,
-        "gradient_dissimilarity": outcome.gradient_dissimilarity,
-        "stopped_by": outcome.stopped_by,
-        "resumed_from": None if resumed is None else {"checkpoint": resumed.path.name, "rounds": resumed.rounds},
-        "events_sha256": None if outcome.events is None else events_checksum(outcome.events),
-    }
-    if outcome.converged is not None:
-        lowest = None if outcome.remaining_error is None else result["loss"] - outcome.remaining_error
-        estimate = _suboptimality(result["loss"], reference, lowest)
-        result |= {"estimated_suboptimality": estimate, "converged": outcome.converged}
-    if outcome.converged is not None or outcome.loss_optimum is not None:
-        result |= {"error_relative_to": "start" if reference == loss_start else "constant", "loss_reference": reference}
-    if outcome.left_out:
-        result["left_out"] = list(outcome.left_out)
-    if outcome.is_biased:
-        result["biased"] = True
-    for name in OPTIONAL_RESULTS:
-        if (value := getattr(outcome, name)) is not None:
-            result[name] = value
-    if outcome.warning:
-        result["warning"] = outcome.warning
-    if outcome.mixed_ranks:
-        result["mixed_ranks"] = True
-    if outcome.failures:
-        result |= {"failed_ranks": [failure.as_dict() for failure in outcome.failures], "lost": outcome.lost}
-    if outcome.absent:
-        result["absent_ranks"] = [{"rank": rank, "host": host} for rank, host in outcome.absent.items()]
-    if outcome.slow is not None:
-        result["slow_ranks"] = list(outcome.slow)
-    if outcome.unscored is not None:
-        result["unscored_test_rows"] = outcome.unscored
-    if outcome.is_provisional:
-        result["provisional"] = True
-    elif find_problem is not None:
-        result["problem"] = find_problem(result)
+    resumed, result = outcome.resumed_from, result_table(config, outcome)
+    result["events_sha256"] = None if outcome.events is None else events_checksum(outcome.events)
+    if not outcome.is_provisional:  # job scripts judge a run by these entries
+        result |= verdict_of(config, result)._asdict()
     if outcome.model is not None:  # it may differ from a guess
         config = replace(config, model=replace(config.model, kind=outcome.model.kind))
     document = {
@@ -441,11 +388,6 @@ def read_outcome(run: RunRecord) -> Outcome:
     )
 
 
-def absent_ranks(table: Mapping[str, Any]) -> dict[int, str]:
-    """Return the hosts of the ranks that a table of a record names as absent."""
-    return {one["rank"]: one["host"] for one in table.get("absent_ranks", ())}
-
-
 def read_params(path: Path) -> NDArray[np.float64]:
     """Read the parameters of every rank from a run directory, shape (n_ranks, n_params).
 
@@ -565,7 +507,3 @@ def _number(text: str) -> Any:
         return float(text)
     except ValueError:
         return text
-
-
-def _suboptimality(loss: float | None, loss_start: float, loss_optimum: float | None) -> float | None:
-    return None if loss is None or loss_optimum is None else metrics.suboptimality(loss, loss_start, loss_optimum)

@@ -24,6 +24,7 @@ from goco_mpi.errors import InputError
 from goco_mpi.record.events import Events
 from goco_mpi.record.gradient_seconds import mean_gradient_s
 from goco_mpi.record.host_shares import recorded_layout
+from goco_mpi.record.result_table import has_nearly_converged
 from goco_mpi.record.run_directory import RunRecord, read_run, read_tables
 from goco_mpi.report import activity, message_ages, standby_work
 from goco_mpi.report.activity import SLOW_GRADIENT_RATIO, Activity
@@ -241,6 +242,7 @@ class RunReport:
             "stopped_by": result.get("stopped_by", "rounds"),
             "estimate": math.nan if (estimate := result.get("estimated_suboptimality")) is None else estimate,
             "converged": result.get("converged"),
+            "is_near": has_nearly_converged(result),
             "warning": result.get("warning", ""),
             "biased": result.get("biased", False),
             "searches": searches(self.record),

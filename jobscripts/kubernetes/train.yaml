@@ -49,10 +49,10 @@ spec:
                   fi
                   rm -f -- "$out.ended" || return
                   earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
-                  if [ -n "$stopped$unfinished" ]; then
+                  if [ -n "$stopped" ]; then
                       echo "goco: the run in $out is not started, as the job was stopped." >&2
-                      unfinished=${unfinished:-signal}
-                      return 0
+                      unfinished=signal
+                      return 3
                   fi
                   [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
                   "$@" &
@@ -80,17 +80,17 @@ spec:
                   [ "$unfinished" != stop_file ] || unfinished=${stopped:+signal} # the file of a user ends only its own run
                   if [ -s "$out.ended" ]; then
                       { read -r code; absent=$(cut -d' ' -f2); } <"$out.ended"
-                  elif [ "$code" -gt 2 ] && has_result; then
-                      grep -q '"problem": null' <"$out/run.json"
-                      code=$?
+                  elif [ "$code" -ne 1 ] && [ "$code" -ne 2 ] && has_result; then
+                      recorded=$(sed -nE 's/^    "exit_code": ([0-9]+).*/\1/p' <"$out/run.json")
+                      code=${recorded:-$code}
                   fi
                   return "$code"
               }
               stop() { stopped=yes; [ -z "$run" ] || kill "$run" || true; }
               trap stop TERM # only this shell receives it
+              leave() { code=$?; [ "$code$unfinished" != 3 ] || code=0; exit "$code"; } # 0 after a stop file
               out=runs/train
-              supervise mpiexec -n 4 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/train.toml --out "$out" --ranks 4 --resume || exit
-              [ -z "$unfinished" ] || exit 143 # a new pod continues the run
+              supervise mpiexec -n 4 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/train.toml --out "$out" --ranks 4 --resume || leave
           volumes:
           - name: work
             persistentVolumeClaim:

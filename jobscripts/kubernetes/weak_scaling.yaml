@@ -49,10 +49,10 @@ spec:
                   fi
                   rm -f -- "$out.ended" || return
                   earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
-                  if [ -n "$stopped$unfinished" ]; then
+                  if [ -n "$stopped" ]; then
                       echo "goco: the run in $out is not started, as the job was stopped." >&2
-                      unfinished=${unfinished:-signal}
-                      return 0
+                      unfinished=signal
+                      return 3
                   fi
                   [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
                   "$@" &
@@ -80,22 +80,30 @@ spec:
                   [ "$unfinished" != stop_file ] || unfinished=${stopped:+signal} # the file of a user ends only its own run
                   if [ -s "$out.ended" ]; then
                       { read -r code; absent=$(cut -d' ' -f2); } <"$out.ended"
-                  elif [ "$code" -gt 2 ] && has_result; then
-                      grep -q '"problem": null' <"$out/run.json"
-                      code=$?
+                  elif [ "$code" -ne 1 ] && [ "$code" -ne 2 ] && has_result; then
+                      recorded=$(sed -nE 's/^    "exit_code": ([0-9]+).*/\1/p' <"$out/run.json")
+                      code=${recorded:-$code}
                   fi
                   return "$code"
               }
               stop() { stopped=yes; [ -z "$run" ] || kill "$run" || true; }
               trap stop TERM # only this shell receives it
+              leave() { exit "$?"; }
+              skipped=0
+              study() { # study COMMAND...: a biased or slow method is a result, and the stop file ends only its own run
+                  "$@"
+                  code=$?
+                  [ "$code" -ne 4 ] || return 0
+                  [ "$code$unfinished" = 3 ] || return "$code"
+                  skipped=3
+              }
               out=runs/weak_scaling/1
-              supervise mpiexec -n 1 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 1 --resume --set data.synthetic.n_samples=10000 --set data.shards=8 || exit
-              [ -z "$stopped" ] || exit 143
+              study supervise mpiexec -n 1 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 1 --resume --set data.synthetic.n_samples=10000 --set data.shards=8 || leave
               out=runs/weak_scaling/2
-              supervise mpiexec -n 2 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 2 --resume --set data.synthetic.n_samples=20000 --set data.shards=16 || exit
-              [ -z "$stopped" ] || exit 143
+              study supervise mpiexec -n 2 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 2 --resume --set data.synthetic.n_samples=20000 --set data.shards=16 || leave
               out=runs/weak_scaling/4
-              supervise mpiexec -n 4 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 4 --resume --set data.synthetic.n_samples=40000 --set data.shards=32 || exit
+              study supervise mpiexec -n 4 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 4 --resume --set data.synthetic.n_samples=40000 --set data.shards=32 || leave
+              (exit "$skipped") || leave
           volumes:
           - name: work
             persistentVolumeClaim:

@@ -86,10 +86,10 @@ supervise() { # supervise COMMAND...: launch the run in $out, and return the exi
     fi
     rm -f -- "$out.ended" || return
     earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
-    if [ -n "$stopped$unfinished" ]; then
+    if [ -n "$stopped" ]; then
         echo "goco: the run in $out is not started, as the job was stopped." >&2
-        unfinished=${unfinished:-signal}
-        return 0
+        unfinished=signal
+        return 3
     fi
     [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
     "$@" &
@@ -117,9 +117,9 @@ supervise() { # supervise COMMAND...: launch the run in $out, and return the exi
     [ "$unfinished" != stop_file ] || unfinished=${stopped:+signal} # the file of a user ends only its own run
     if [ -s "$out.ended" ]; then
         { read -r code; absent=$(cut -d' ' -f2); } <"$out.ended"
-    elif [ "$code" -gt 2 ] && has_result; then
-        grep -q '"problem": null' <"$out/run.json"
-        code=$?
+    elif [ "$code" -ne 1 ] && [ "$code" -ne 2 ] && has_result; then
+        recorded=$(sed -nE 's/^    "exit_code": ([0-9]+).*/\1/p' <"$out/run.json")
+        code=${recorded:-$code}
     fi
     return "$code"
 }
@@ -158,15 +158,16 @@ train 4 experiments/resume_chain.toml runs/resume_chain
 code=$?
 # A run that the scheduler has stopped starts again while it makes progress. One that a user has stopped does not.
 timed_out='' preempted=''
-was_cut_short() { [[ $code -gt 2 || ($code -eq 0 && -n $unfinished) ]]; } # a rank was killed, or the run has stopped
+was_cut_short() { # a rank was killed, or the run has stopped
+    [[ $code -gt 4 || ($code -eq 3 && -n $unfinished) ]]
+}
 if [ -z "$cancelled" ] && was_cut_short; then
     ends_at=$GOCO_JOB_END_TIME
     if [[ $unfinished = scheduler || $((ends_at - $(date +%s))) -le 190 ]]; then timed_out=yes; fi
-    if [[ -n $timed_out$preempted && $code -eq 0 ]]; then code=1; fi # the job has not done its work
 fi
-has_failed() { # whether the run has lost a node, or a rank (code above 2) after a checkpoint
+has_failed() { # whether the run has lost a node, or a rank (code above 4) after a checkpoint
     saved=$(ls -- "$out"{,/}.checkpoints/*/complete.json 2>/dev/null)
-    [[ -z $stopped && (($code -ne 0 && -n $absent) || ($code -gt 2 && -n $saved)) ]]
+    [[ -z $stopped && (($code != [034] && -n $absent) || ($code -gt 4 && -n $saved)) ]]
 }
 if [[ -n $timed_out$preempted && $(rounds_done) -gt $rounds_before ]]; then
     exit 99
@@ -176,4 +177,6 @@ elif [ -n "$preempted" ] || has_failed; then
 elif [ -n "$timed_out" ]; then
     echo "goco: the job has reached its time limit without progress, and does not start again. Raise --time." >&2
 fi
+# The next job continues a stopped run. A dependency on the whole chain needs 0 from each job.
+if [ "$code" -eq 3 ] && [ "$LSB_JOBINDEX" -lt 5 ]; then code=0; fi
 exit "$code"

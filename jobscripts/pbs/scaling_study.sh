@@ -80,10 +80,10 @@ supervise() { # supervise COMMAND...: launch the run in $out, and return the exi
     fi
     rm -f -- "$out.ended" || return
     earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
-    if [ -n "$stopped$unfinished" ]; then
+    if [ -n "$stopped" ]; then
         echo "goco: the run in $out is not started, as the job was stopped." >&2
-        unfinished=${unfinished:-signal}
-        return 0
+        unfinished=signal
+        return 3
     fi
     [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
     "$@" &
@@ -111,9 +111,9 @@ supervise() { # supervise COMMAND...: launch the run in $out, and return the exi
     [ "$unfinished" != stop_file ] || unfinished=${stopped:+signal} # the file of a user ends only its own run
     if [ -s "$out.ended" ]; then
         { read -r code; absent=$(cut -d' ' -f2); } <"$out.ended"
-    elif [ "$code" -gt 2 ] && has_result; then
-        grep -q '"problem": null' <"$out/run.json"
-        code=$?
+    elif [ "$code" -ne 1 ] && [ "$code" -ne 2 ] && has_result; then
+        recorded=$(sed -nE 's/^    "exit_code": ([0-9]+).*/\1/p' <"$out/run.json")
+        code=${recorded:-$code}
     fi
     return "$code"
 }
@@ -140,6 +140,16 @@ train() { # train RANKS EXPERIMENT OUT [ARGUMENT...]: start a run, or resume it
 
 (launch 4 "${goco[@]}" info)
 
-train 1 runs/scaling_study/experiments/"$member".toml runs/scaling_study/runs/"$member"/1 --set inject.work_s=0.8 &&
-    train 2 runs/scaling_study/experiments/"$member".toml runs/scaling_study/runs/"$member"/2 --set inject.work_s=0.4 &&
-    train 4 runs/scaling_study/experiments/"$member".toml runs/scaling_study/runs/"$member"/4 --set inject.work_s=0.2
+skipped=0
+study() { # study COMMAND...: a biased or slow method is a result, and the stop file ends only its own run
+    "$@"
+    code=$?
+    [ "$code" -ne 4 ] || return 0
+    [ "$code$unfinished" = 3 ] || return "$code"
+    skipped=3
+}
+
+study train 1 runs/scaling_study/experiments/"$member".toml runs/scaling_study/runs/"$member"/1 --set inject.work_s=0.8 &&
+    study train 2 runs/scaling_study/experiments/"$member".toml runs/scaling_study/runs/"$member"/2 --set inject.work_s=0.4 &&
+    study train 4 runs/scaling_study/experiments/"$member".toml runs/scaling_study/runs/"$member"/4 --set inject.work_s=0.2 &&
+    (exit "$skipped")

@@ -77,10 +77,10 @@ supervise() { # supervise COMMAND...: launch the run in $out, and return the exi
     fi
     rm -f -- "$out.ended" || return
     earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
-    if [ -n "$stopped$unfinished" ]; then
+    if [ -n "$stopped" ]; then
         echo "goco: the run in $out is not started, as the job was stopped." >&2
-        unfinished=${unfinished:-signal}
-        return 0
+        unfinished=signal
+        return 3
     fi
     [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
     "$@" &
@@ -108,9 +108,9 @@ supervise() { # supervise COMMAND...: launch the run in $out, and return the exi
     [ "$unfinished" != stop_file ] || unfinished=${stopped:+signal} # the file of a user ends only its own run
     if [ -s "$out.ended" ]; then
         { read -r code; absent=$(cut -d' ' -f2); } <"$out.ended"
-    elif [ "$code" -gt 2 ] && has_result; then
-        grep -q '"problem": null' <"$out/run.json"
-        code=$?
+    elif [ "$code" -ne 1 ] && [ "$code" -ne 2 ] && has_result; then
+        recorded=$(sed -nE 's/^    "exit_code": ([0-9]+).*/\1/p' <"$out/run.json")
+        code=${recorded:-$code}
     fi
     return "$code"
 }
@@ -137,6 +137,16 @@ train() { # train RANKS EXPERIMENT OUT [ARGUMENT...]: start a run, or resume it
 
 (launch 4 "${goco[@]}" info)
 
-train 1 experiments/weak_scaling.toml runs/weak_scaling/1 --set data.synthetic.n_samples=10000 --set data.shards=8 &&
-    train 2 experiments/weak_scaling.toml runs/weak_scaling/2 --set data.synthetic.n_samples=20000 --set data.shards=16 &&
-    train 4 experiments/weak_scaling.toml runs/weak_scaling/4 --set data.synthetic.n_samples=40000 --set data.shards=32
+skipped=0
+study() { # study COMMAND...: a biased or slow method is a result, and the stop file ends only its own run
+    "$@"
+    code=$?
+    [ "$code" -ne 4 ] || return 0
+    [ "$code$unfinished" = 3 ] || return "$code"
+    skipped=3
+}
+
+study train 1 experiments/weak_scaling.toml runs/weak_scaling/1 --set data.synthetic.n_samples=10000 --set data.shards=8 &&
+    study train 2 experiments/weak_scaling.toml runs/weak_scaling/2 --set data.synthetic.n_samples=20000 --set data.shards=16 &&
+    study train 4 experiments/weak_scaling.toml runs/weak_scaling/4 --set data.synthetic.n_samples=40000 --set data.shards=32 &&
+    (exit "$skipped")

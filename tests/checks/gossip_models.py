@@ -17,6 +17,7 @@ import numpy as np
 from first_models import loss, tables
 
 import goco_mpi
+from goco_mpi.errors import POOR_RESULT
 
 N_TABLES, N_RANKS, MARGIN = 20, 8, 0.01
 GOCO = sys.executable, "-m", "goco_mpi"
@@ -35,8 +36,13 @@ def trained(x: Any, y: Any, method: str) -> tuple[Any, dict[str, Any]]:
         experiment = output(*GOCO, "init", "rows.parquet", "--target", "y", "--model", kind, "--method", method)
         Path(folder, "e.toml").write_bytes(experiment)
         n_ranks = N_RANKS if method == "goco" else 1  # the model of the default method does not depend on it
-        output(MPIEXEC, "-n", n_ranks, *GOCO, "run", "e.toml", "--out", "run", "--set", "model.refit=false")
-        return goco_mpi.load_model(f"{folder}/run"), json.loads(Path(folder, "run", "run.json").read_text())["result"]
+        try:
+            output(MPIEXEC, "-n", n_ranks, *GOCO, "run", "e.toml", "--out", "run", "--set", "model.refit=false")
+        except subprocess.CalledProcessError as error:
+            if error.returncode != POOR_RESULT:
+                raise
+        model = goco_mpi.load_model(f"{folder}/run", allow_failed=True)
+        return model, json.loads(Path(folder, "run", "run.json").read_text())["result"]
 
 
 def loss_of(model: Any, x: Any, y: Any) -> float:

@@ -78,7 +78,7 @@ def of_run(case):
         data = {"source": f"{folder}/rows.parquet", "target": "y", "pairs": [["a", "b"]]}
         model = {"kind": case.kind, "l2": 0, "standard_errors": "classical"}
         result = goco_mpi.train({"data": data, "model": model}, out=f"{folder}/run")
-        found = of_model(case, goco_mpi.load_model(f"{folder}/run"), result.success, result.nit)
+        found = of_model(case, goco_mpi.load_model(f"{folder}/run", allow_failed=True), result.success, result.nit)
         world.barrier()
     return found
 

@@ -152,7 +152,11 @@ def test_each_command_has_the_columns_of_the_run(goco):
 @pytest.mark.variants("all")
 @pytest.mark.parametrize(
     "command",
-    ["run one.toml --set method.kind=goco", "run one.toml --set rounds=150", "simulate one.toml --ranks 2"],
+    [
+        "run one.toml --set method.kind=goco --set rounds=150",
+        "run one.toml --set rounds=150",
+        "simulate one.toml --ranks 2",
+    ],
 )
 def test_single_fit_gets_the_penalty_of_init(goco, command):
     customers().to_csv("t.csv", index=False)

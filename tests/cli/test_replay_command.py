@@ -506,7 +506,7 @@ def test_a_finished_run_replays_where_the_solver_needs_more_rounds(tmp_path, mon
 
 def test_a_run_replays_where_the_solver_takes_further_steps(tmp_path):
     data = {"source": "breast_cancer", "standardize": True}
-    assert not train({"rounds": 8, "data": data, "model": {"kind": "logistic"}}, out=tmp_path / "run").success
+    assert train({"rounds": 8, "data": data, "model": {"kind": "logistic"}}, out=tmp_path / "run").status == 0
     run = read_run(tmp_path / "run")
     run.run["result"]["stopped_by"] = "tolerance"
     assert replay(run).agrees

@@ -67,7 +67,7 @@ def test_watch_follows_a_job_to_its_end(
         while status_files.read(status_files.directory_of(out)) is None:
             assert job.poll() is None
         assert main(["watch", str(out)]) == 0
-        assert job.wait(60) == 0
+        assert job.wait(60) == 3
     finally:
         job.kill()
     printed = capsys.readouterr().out.splitlines()
@@ -75,6 +75,7 @@ def test_watch_follows_a_job_to_its_end(
     assert printed[-4].startswith("stopped in round")
     assert printed[-3].startswith("The whole job took")
     assert printed[-2] == f"record in {out}"
+    assert printed[-1].endswith("Continue it by goco run --resume.")
     assert not status_files.directory_of(out).exists()
 
 

@@ -20,6 +20,8 @@ pytestmark = pytest.mark.cluster
 N_RANKS = 3
 LIMIT_S = 120
 """Time limit of one run."""
+WITH_RESULT = 0, 4
+"""The exit codes after a second of rounds, in which the slow rank may have counted too little."""
 EXPERIMENT = """\
 seed = 3
 rounds = 1_000_000
@@ -145,7 +147,7 @@ def test_killed_runs_resume_and_can_be_replayed(start: Callable[..., Job], tmp_p
             assert np.isfinite(resumable.mean_params(directory)).all()
             assert (newest_set.path / f"rank{rank:05d}.npz").exists()
     code, said = start("--resume", "--set", "stop.time_limit_s=1.0").end()
-    assert (code, "the run continues from round" in said) == (0, True), said
+    assert code in WITH_RESULT and "the run continues from round" in said, said
     result = json.loads((tmp_path / "run" / "run.json").read_text())["result"]
     assert result["resumed_from"]["checkpoint"] == newest_set.path.name
     assert result["loss"] < result["loss_start"]
@@ -170,7 +172,7 @@ def test_a_full_disk_does_not_end_the_run(
     try:
         (directory / "ballast").write_bytes(b"\0" * 40_000)
         code, said = start("--quiet", "--set", "stop.time_limit_s=1.0").end()
-        assert code == 0, said
+        assert code in WITH_RESULT, said
         assert said.count("cannot be written: No space left on device") == said.count("[rank ") > 0
         assert (tmp_path / "run" / "run.json").exists()
         assert not list(directory.rglob("*.part"))

@@ -210,11 +210,16 @@ def test_failed_run_ends_the_launcher(here: Path, capsys: pytest.CaptureFixture[
     assert (code, [call[1] for call in calls]) == (7, ["4", "1"])
 
 
+def test_a_series_goes_on_after_a_biased_run(here, capsys):
+    code, calls = launch(mpi_job(capsys, "--scaling", "strong"), here, RUN_CODE="4")
+    assert (code, len(calls)) == (0, 4)
+
+
 def test_pod_ends_a_launcher_that_outlives_its_run(here, capsys):
     assert launch(mpi_job(capsys, "--out", "a"), here, RUN="echo 0 >a.ended; kill -STOP $$")[0] == 0
 
 
-@pytest.mark.parametrize(("words", "code"), [("", 0), ("--scaling strong", 143)])
+@pytest.mark.parametrize(("words", "code"), [("", 0), ("--scaling strong", 3)])
 def test_signal_to_the_pod_reaches_the_launcher(here, capsys, words, code):
     waits = "trap 'exit 0' TERM; for i in $(seq 200); do kill $PPID; /bin/sleep 0.05; done"
     ended, calls = launch(mpi_job(capsys, *words.split()), here, RUN=waits, RUN_CODE="7")
@@ -223,10 +228,10 @@ def test_signal_to_the_pod_reaches_the_launcher(here, capsys, words, code):
 
 @pytest.mark.parametrize(
     ("words", "stopped_by", "code"),
-    [("--requeue", "scheduler", 143), ("--requeue", "stop_file", 0), ("", "scheduler", 0)],
+    [("--requeue", "scheduler", 3), ("--requeue", "stop_file", 0), ("", "scheduler", 3), ("", "stop_file", 3)],
 )
 def test_a_new_pod_continues_a_run_that_was_out_of_time(here, capsys, words, stopped_by, code):
-    stops = f"""mkdir a; echo '    "stopped_by": "{stopped_by}"' >a/run.json"""
+    stops = f"""mkdir a; echo '    "stopped_by": "{stopped_by}"' >a/run.json; exit 3"""
     assert launch(mpi_job(capsys, "--out", "a", *words.split()), here, RUN=stops)[0] == code
 
 

@@ -41,7 +41,7 @@ printf '\\n' >>calls
 [ "$2" = info ] && exit
 out=$5
 case $behaviour in
-    wait) while [ ! -e "$out.stop" ]; do sleep 0.02; done; rm "$out.stop" ;;
+    wait) while [ ! -e "$out.stop" ]; do sleep 0.02; done; rm "$out.stop"; exit 3 ;;
     signal*) while :; do sleep 0.02; done ;;
     *" "*) eval "$behaviour" ;;
     *) exit "$behaviour" ;;
@@ -208,7 +208,7 @@ def test_signal_to_all_processes_ends_none_of_them(shell: Shell, words: str) -> 
     with shell.start(*words.split(), behaviour="wait") as process:
         shell.wait_for_run()
         os.killpg(process.pid, signal.SIGUSR1)
-        assert process.wait(LIMIT_S) == 0
+        assert process.wait(LIMIT_S) == 3
 
 
 @pytest.mark.parametrize("name", ["USR1", "TERM"])
@@ -217,14 +217,36 @@ def test_signal_stops_mpiexec_run_by_a_file(shell: Shell, words: str, name: str)
     with shell.start(*words.split(), "--scaling", "strong", behaviour="wait") as process:
         shell.wait_for_run()
         process.send_signal(getattr(signal, f"SIG{name}"))
-        assert process.wait(LIMIT_S) == 0
+        assert process.wait(LIMIT_S) == 3
     assert sum(call[2] == "run" for call in shell.calls()) == 1  # the next run was not started
 
 
 @pytest.mark.parametrize(("stopped_by", "n_runs"), [("stop_file", 3), ("scheduler", 1), ("signal", 1)])
 def test_only_the_stop_file_lets_a_series_go_on(shell, stopped_by, n_runs):
-    code, _, said = shell.run("pbs", "small.toml", "--scaling", "strong", behaviour=stopped(stopped_by, 1))
-    assert (code, len(shell.calls()) - 1, said.count("is not started")) == (0, n_runs, 3 - n_runs)
+    code, _, _ = shell.run("pbs", "small.toml", "--scaling", "strong", behaviour=stopped(stopped_by, 1))
+    assert (code, len(shell.calls()) - 1) == (3, n_runs)
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "n_runs"), [("small.toml", 4, 1), ("small.toml --scaling strong", 0, 3), ("a.toml --array", 0, 1)]
+)
+def test_a_biased_run_is_a_result_only_in_a_study(shell, words, code, n_runs):
+    Path("a.toml").write_text(SWEEP.format('data.source = "synthetic"'))
+    shell.replace(goco="echo first")  # names the member
+    ended = shell.run("pbs", *words.split(), behaviour=record(exit_code=4) + "exit 4", PBS_ARRAY_INDEX="0")
+    assert (ended[0], len(shell.calls()) - 1) == (code, n_runs)
+
+
+@pytest.mark.parametrize(
+    ("scheduler", "index"), [("slurm", "SLURM_ARRAY_TASK_ID"), ("pbs", "PBS_ARRAY_INDEX"), ("lsf", "LSB_JOBINDEX")]
+)
+def test_only_the_last_job_of_a_chain_fails_at_its_limit(shell, scheduler, index):
+    def code(place, behaviour):
+        variables = {index: str(place), "SLURM_ARRAY_JOB_ID": "16"}
+        return shell.run(scheduler, "small.toml", "--chain", "3", behaviour=behaviour, **variables)[0]
+
+    assert [code(place, stopped("scheduler", place)) for place in (1, 2, 3)] == [0, 0, 3]
+    assert code(1, "4") == 4
 
 
 @pytest.mark.parametrize("scheduler", ENVIRONMENT)
@@ -254,7 +276,7 @@ def test_a_script_keeps_notes_under_the_names_of_its_files(shell, name):
     assert notes.read_text() == "a week of notes\n"
 
 
-@pytest.mark.parametrize(("behaviour", "code"), [("0", 0), ("7", 7)])
+@pytest.mark.parametrize(("behaviour", "code"), [("0", 0), ("3", 3), ("7", 7)])
 def test_signal_is_passed_on_to_srun(shell: Shell, behaviour: str, code: int) -> None:
     shell.keep_checkpoint()
     with shell.start("slurm", "small.toml", "--requeue", behaviour=f"signal {behaviour}") as process:
@@ -268,7 +290,7 @@ def test_signal_is_passed_on_to_srun(shell: Shell, behaviour: str, code: int) ->
 @pytest.mark.parametrize("scheduler", ENVIRONMENT)
 def test_signal_just_before_a_run_is_not_lost(shell, scheduler):
     shell.replace(mkdir='kill -USR1 "$PPID"')
-    assert shell.run(scheduler, "small.toml", behaviour="7")[0] == 0
+    assert shell.run(scheduler, "small.toml", behaviour="7")[0] == 3
     assert [call[2] for call in shell.calls()] == ["info"]
 
 
@@ -276,7 +298,7 @@ def test_signal_just_before_a_run_is_not_lost(shell, scheduler):
 def test_signal_while_the_launcher_starts_is_not_lost(shell, scheduler):
     # The script gets the signal after it has started the launcher, and before it has noted that process.
     Path("site.sh").write_text("""set -T; trap '[[ $BASH_COMMAND != "run=\\$!" ]] || kill -USR1 $$' DEBUG\n""")
-    assert shell.run(scheduler, "small.toml", "--prologue", "site.sh", behaviour="wait")[0] == 0
+    assert shell.run(scheduler, "small.toml", "--prologue", "site.sh", behaviour="wait")[0] == 3
 
 
 def test_run_without_checkpoint_is_not_requeued(shell: Shell) -> None:
@@ -286,7 +308,7 @@ def test_run_without_checkpoint_is_not_requeued(shell: Shell) -> None:
 
 @pytest.mark.parametrize(
     ("behaviour", "restarts", "requeued"),
-    [("137", 0, True), ("137", 4, True), ("137", 5, False), ("1", 0, False), ("2", 0, False), ("0", 0, False)],
+    [("137", 0, True), ("137", 4, True), ("137", 5, False), *((code, 0, False) for code in "01234")],
 )
 def test_only_run_with_failed_rank_is_requeued(shell: Shell, behaviour: str, restarts: int, requeued: bool) -> None:
     shell.keep_checkpoint()
@@ -370,7 +392,7 @@ def ended(*lines: str) -> str:
 
 def record(**result: object) -> str:
     """Return the shell code with which a run writes its record."""
-    text = json.dumps({"result": {"problem": None, **result}}, indent=2)
+    text = json.dumps({"result": {"exit_code": 0, **result}}, indent=2)
     return f'mkdir -p "$out"; echo {shlex.quote(text)} >"$out/run.json"; '
 
 
@@ -385,12 +407,14 @@ ENDINGS = {
     "a hang after an abort": (ended("0", "2 c") + HANG, 0, False),
     "a hang after the record": (record() + HANG, 0, False),
     "a launcher that ends with 0": (
-        record(problem="diverged") + "trap 'exit 0' TERM; while sleep 1; do :; done",
+        record(exit_code=1) + "trap 'exit 0' TERM; while sleep 1; do :; done",
         1,
         False,
     ),
     "an alarm after the record": (record() + "exit 142", 0, False),
-    "an alarm after divergence": (record(problem="diverged") + "exit 142", 1, False),
+    "an alarm after divergence": (record(exit_code=1) + "exit 142", 1, False),
+    "a bias that srun hides": (record(exit_code=4) + "exit 137", 4, False),
+    "a bias without a rank": (ended("4", "2 c") + "exit 137", 4, False),
     "killed after a provisional record": (record(provisional=True) + "exit 137", 137, True),
     "refused beside another job": (record() + "exit 2", 2, False),
 }
@@ -427,25 +451,25 @@ def test_files_are_read_after_every_tenth_pause(shell):
 
 def stopped(by: str, n_rounds: int) -> str:
     """Return the shell code with which a run of two ranks stops."""
-    return record(stopped_by=by, rounds=[n_rounds, n_rounds])
+    return record(stopped_by=by, rounds=[n_rounds, n_rounds], exit_code=0 if by in ("rounds", "time_limit_s") else 3)
 
 
 SOON, LATER = "$(($(date +%s) + 100))", "$(($(date +%s) + 3000))"
 # The behaviour of a run that had done 5 rounds; Slurm's end and preemption of the job; its exit code; whether it
 # is requeued.
 STOPS = {
-    "the time limit": (stopped("scheduler", 6), f"{SOON} N/A", 1, True),
-    "the signal before it": (stopped("signal", 6), f"{SOON} N/A", 1, True),
-    "no progress until then": (stopped("scheduler", 5) + "echo >>$out/run.json", f"{SOON} N/A", 1, False),
-    "a preemption": (stopped("signal", 6), f"{LATER} 1700000000", 1, True),
+    "the time limit": (stopped("scheduler", 6), f"{SOON} N/A", 3, True),
+    "the signal before it": (stopped("signal", 6), f"{SOON} N/A", 3, True),
+    "no progress until then": (stopped("scheduler", 5) + "echo >>$out/run.json", f"{SOON} N/A", 3, False),
+    "a preemption": (stopped("signal", 6), f"{LATER} 1700000000", 3, True),
     "a preemption at the start": ("exit 143", f"{LATER} 1700000000", 143, True),
-    "a signal of the user": (stopped("signal", 6), f"{LATER} N/A", 0, False),
-    "a job without a time limit": (stopped("signal", 6), "NONE N/A", 0, False),
-    "the stop file": (stopped("stop_file", 6), f"{SOON} N/A", 0, False),
+    "a signal of the user": (stopped("signal", 6), f"{LATER} N/A", 3, False),
+    "a job without a time limit": (stopped("signal", 6), "NONE N/A", 3, False),
+    "the stop file": (stopped("stop_file", 6), f"{SOON} N/A", 3, False),
     "a limit of the experiment": (stopped("time_limit_s", 6), f"{SOON} N/A", 0, False),
     "the last round": (stopped("rounds", 6), f"{SOON} 1700000000", 0, False),
-    "divergence": (record(problem="diverged", rounds=[6, 6]) + "exit 1", f"{SOON} N/A", 1, False),
-    "scancel": (stopped("signal", 6) + 'kill -TERM "$(cat script.pid)"', f"{SOON} N/A", 0, False),
+    "divergence": (record(exit_code=1, rounds=[6, 6]) + "exit 1", f"{SOON} N/A", 1, False),
+    "scancel": (stopped("signal", 6) + 'kill -TERM "$(cat script.pid)"', f"{SOON} N/A", 3, False),
 }
 
 
@@ -470,7 +494,7 @@ def test_restarts_with_progress_have_no_limit_and_are_no_failures(shell):
 
 
 @pytest.mark.parametrize(
-    ("words", "codes"), [("lsf", [99, 1]), ("pbs", [1, 1]), ("pbs --chain 3", [0, 1])], ids=["lsf", "pbs", "chain"]
+    ("words", "codes"), [("lsf", [99, 3]), ("pbs", [3, 3]), ("pbs --chain 3", [0, 0])], ids=["lsf", "pbs", "chain"]
 )
 def test_other_schedulers_end_a_job_that_is_out_of_time_with_an_error(shell, words, codes):
     words = *words.split(), "small.toml", "--requeue"
@@ -508,6 +532,7 @@ GUARDED = {
     "the run goes on": (RENEWING, 0, 15, True),
     "it goes on behind a link": ('mkdir -p real.status; ln -sfn real "$out"; out=real; ' + RENEWING, 0, 15, True),
     "the run has finished": (RENEWING + ended("0", "0 a"), 0, 6, False),
+    "the run is biased": (ended("4", "0 a"), 0, 6, False),
     "the run has failed": (ended("1", "0 a"), 0, 6, True),
 }
 
@@ -540,5 +565,5 @@ def test_a_real_record_shows_its_exit_code(shell, scale, code, capsys):
     words = f"run small.toml --out real --set method.kind=dgd --set method.learning_rate_scale={scale}"
     assert main(words.split()) == code
     capsys.readouterr()
-    assert "problem" in json.loads(Path("real/run.json").read_text())["result"]
+    assert json.loads(Path("real/run.json").read_text())["result"]["exit_code"] == code
     assert shell.run("pbs", "small.toml", behaviour='mv real "$out"; exit 142')[0] == code

@@ -85,6 +85,7 @@ def test_ranks_on_different_nodes_communicate_over_the_network(
     out, output = tmp_path / "run", tmp_path / "log"
     before = [four.bytes_sent(node) for node in range(4)]
     goco = [python, "-m", "goco_mpi", "run", str(experiment), "--set", "rounds=100", "--out", str(out)]
+    goco += ["--set", "method.late_gradients=wait"]  # on a busy machine it would be biased
     finish(four.start(mpiexec, goco, output), output)
     run = read_run(out)
     assert run.run["environment"]["hosts"] == four.names

@@ -301,7 +301,7 @@ def test_a_run_can_be_resumed_if_the_rank_that_stopped_it_fails(goco: Goco, meth
     assert (ended.result["stopped_by"], ended.failed) == ("failed_rank", [0])
     assert 3 <= read_result(ended.path).history[-1]["round"] < 250
     assert not read_result(ended.path).success
-    assert "repeat the command with --resume" in ended.out
+    assert (ended.code, ended.err.count("Continue it by goco run --resume")) == (3, 1), ended.err
     resumed = goco(4, {}, *settings, resume=True)
     assert_optimal(resumed)
     assert read_result(resumed.path).success

@@ -65,9 +65,7 @@ def test_a_preempted_job_is_requeued(open_site, library, options):
     assert next_state(site, job) == "PENDING", site.output()
 
 
-@pytest.mark.parametrize(
-    ("request_", "state"), [("scancel", "CANCELLED"), ("file", "COMPLETED"), ("USR1", "COMPLETED")]
-)
+@pytest.mark.parametrize(("request_", "state"), [("scancel", "CANCELLED"), ("file", "FAILED"), ("USR1", "FAILED")])
 def test_a_user_can_end_the_job(open_site, request_, state):
     site = open_site("slurm", "MPICH", [1, 1])
     job = begin(site, "--mpi pmi2", *(() if request_ == "USR1" else NEARLY_OVER))

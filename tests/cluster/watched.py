@@ -11,6 +11,7 @@ import numpy as np
 from nodes import Nodes, NodesError
 from rank import BEGUN
 
+from goco_mpi.errors import POOR_RESULT
 from goco_mpi.record.events import NONE
 from goco_mpi.record.run_directory import RunRecord, read_run, read_tables
 from goco_mpi.report.timeline import MIXED
@@ -70,7 +71,7 @@ def run[T](
         code = job.wait(END_LIMIT_S)
     except subprocess.TimeoutExpired:
         code = None
-    if code != 0:
+    if code not in (0, POOR_RESULT):  # a fault may bias a method, which its record then says
         raise NodesError(f"the run ended with {code}. {output.read_text()}")
     return found
 

@@ -240,7 +240,7 @@ def test_a_run_that_is_stopped_in_any_round_resumes(session, experiment):
     tables = experiment(frame := clicks()) | {"checkpoint": {"every": 2}}
     whole, least = goco.train(tables, out="whole"), functools.cache(functools.partial(least_objective, frame))
     for rounds in range(2, whole.nit - 1, 3):
-        assert not goco.train(tables | {"rounds": rounds}, out=f"run{rounds}").success
+        assert goco.train(tables | {"rounds": rounds}, out=f"run{rounds}").status == 0
         result = goco.train(tables, out=f"run{rounds}", resume=True)
         assert result.success and result.path["chosen"] == pytest.approx(whole.path["chosen"], rel=0.2)
         assert result.fun == pytest.approx(least(result.path["chosen"]), rel=1e-6)

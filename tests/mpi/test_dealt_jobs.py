@@ -87,7 +87,7 @@ def test_a_run_resumes_on_nodes_of_other_speeds(session, table, tmp_path, slow_h
     experiment, out = table() | {"checkpoint": {"every": 1}}, session.comm.bcast(tmp_path) / "out"
     expected = train(table()).x
     slow_half(rows_dominate=False)
-    assert not train(experiment | {"rounds": 6}, out=out).success
+    assert train(experiment | {"rounds": 6}, out=out).status == 0
     before = session.from_root(lambda: pieces_in(out))
     assert session.from_root(lambda: np.isfinite(read_costs(read_run(out)).cost.traces[0]).all())  # for goco plan
     slow_half(rows_dominate=True, is_first=False)

@@ -33,7 +33,7 @@ def test_ranks_with_different_processors_reach_the_optimum(mpiexec: list[str], t
     command = [*mpiexec, *ranks[0], ":", *ranks[1], ":", *ranks[2]]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert ended.returncode == 0, ended.stderr
-    assert ended.stderr.count("method.kind = 'lbfgs', as the loss is smooth") == 1
+    assert "method.kind" not in ended.stderr
     result = read_run(out).run["result"]
     assert result["stopped_by"] == "tolerance"
     assert result["loss"] - result["loss_optimum"] < 1e-8

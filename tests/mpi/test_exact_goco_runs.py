@@ -62,7 +62,7 @@ def test_the_others_converge_while_a_rank_is_frozen(session, tmp_path, monkeypat
 @pytest.mark.mpi(min_size=1)
 def test_a_resumed_run_converges_replays_and_has_a_report(session, tmp_path, capsys):
     out, tables = session.comm.bcast(tmp_path) / "run", {**EXACT, "inject": {"kind": "bernoulli", "probability": 0.3}}
-    assert not train({**tables, "rounds": 4}, comm=session.comm.plain, out=out).success
+    assert train({**tables, "rounds": 4}, comm=session.comm.plain, out=out).status == 0
     assert train(tables, comm=session.comm.plain, out=out, resume=True).success
     if session.root:
         assert assert_optimal_and_replayed(out).run["result"]["resumed_from"] is not None

@@ -205,7 +205,7 @@ def test_a_request_stops_a_run_beside_a_frozen_rank(start, reason):
         job.signal(signal.SIGTERM, job.ranks if reason == "signal" else ())
         if reason == "stop_file":
             (job.directory / "out.stop").touch()
-        assert job.wait() == 0, job.log
+        assert job.wait() == (0 if reason == "time_limit_s" else 3), job.log
     assert job.result["stopped_by"] == reason
     assert list(job.directory.glob("out.checkpoints/*/complete.json"))
 

@@ -381,7 +381,7 @@ def test_gossip_resumes_without_a_stuck_rank(session, table, tmp_path, monkeypat
     monkeypatch.setattr(same_data, "stamp_of_files", lambda _: None)
     experiment, lowest = gossip_on(table, GOSSIP | {"learning_rate": 0.2}, checkpoint={"every": 1})
     out, rounds = session.comm.bcast(tmp_path) / "out", []
-    assert not train(experiment | {"rounds": 4}, out=out).success
+    assert train(experiment | {"rounds": 4}, out=out).status == 0
     wait_for_working_ranks(monkeypatch, 1)
     with stuck(session, tmp_path, 1, same_data, "_test_parts"):
         found = train(experiment, out=out, resume=True, callback=lambda round_, x: rounds.append(round_))

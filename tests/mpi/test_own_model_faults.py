@@ -100,7 +100,9 @@ def test_a_disk_error_without_replicas_saves_and_names_the_host(tmp_path, run, k
 
 def test_a_master_goes_on_without_the_disk_of_a_worker(tmp_path, run):
     write(tmp_path, "RANK == 2 and self.n_calls >= 60", DISK_ERROR)
-    run("method.kind=sgc")
+    printed = run("method.kind=sgc", code=4)  # its shards have half of their weight
+    assert "with the exit code 4" in printed and "sys.exit" not in printed
+    assert (tmp_path / "out.ended").read_text().splitlines() == ["4", f"2 {HOST}"]
     assert [one["rank"] for one in result_in(tmp_path)["absent_ranks"]] == [2]
 
 
@@ -148,14 +150,14 @@ def test_replicas_evaluate_the_rows_of_a_failed_disk(tmp_path, run):
 
 def test_a_gradient_that_a_signal_has_broken_leaves_a_stopped_run(tmp_path, run):
     write(tmp_path, "self.n_calls == 60", "os.kill(os.getpid(), signal.SIGTERM); raise BrokenPipeError")
-    run("checkpoint.every=1000")
+    run("checkpoint.every=1000", code=3)
     assert json.loads((tmp_path / "out/run.json").read_text())["result"]["stopped_by"] == "signal"
     assert saved_round(tmp_path) >= 50
 
 
 def test_a_signal_interrupts_a_gradient_that_waits_for_a_dead_worker(tmp_path, run):
     write(tmp_path, "self.n_calls == 60", "os.kill(os.getpid(), signal.SIGUSR1); os.read(os.pipe()[0], 1)")
-    run("checkpoint.every=1000", n_ranks=1)
+    run("checkpoint.every=1000", n_ranks=1, code=3)
     assert json.loads((tmp_path / "out/run.json").read_text())["result"]["stopped_by"] == "signal"
     assert saved_round(tmp_path) >= 50
 
@@ -175,7 +177,7 @@ def test_two_disks_that_fail_in_turn_are_both_named(tmp_path, run):
 def test_an_exit_that_hangs_after_a_signal_ends_the_job(tmp_path, run):
     hang = "__import__('atexit').register(os.read, os.pipe()[0], 1)"
     write(tmp_path, "self.n_calls == 60", f"os.kill(os.getpid(), signal.SIGTERM); {hang}")
-    assert "the exit of its model hangs" in run(n_ranks=1)
+    assert "the exit of its model hangs" in run(n_ranks=1, code=3)
 
 
 def test_a_signal_interrupts_no_gradient_of_a_later_run(tmp_path, monkeypatch):

@@ -88,7 +88,7 @@ def test_stopped_path_has_no_model_and_resumes(session, table, capsys):
     values, out = [0.001, 1.0, 0.03], table.with_name("run")
     tables = experiment(table, "logistic", penalty="l2", values=values, folds=1, held_out=0.3)
     stopped = goco.train(tables | {"rounds": 20}, out=out)
-    assert not stopped.success and stopped.path["chosen"] is None and 0 < stopped.path["scored"] < 3
+    assert stopped.status == 0 and stopped.path["chosen"] is None and 0 < stopped.path["scored"] < 3
     with pytest.raises(goco.InputError, match="no model yet"):
         goco.load_model(out)
     if session.root:

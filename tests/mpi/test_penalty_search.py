@@ -132,7 +132,7 @@ def test_stopped_search_resumes_whatever_the_limits(session, experiment, rounds)
     tables = experiment(orders(4000, 1500), "logistic", "is_dear") | {"checkpoint": {"every": 3}}
     whole = goco.train(tables, out="whole")
     stopped = goco.train(tables | {"rounds": rounds}, out="run")
-    assert not stopped.success and stopped.path["scored"] <= whole.path["scored"]
+    assert stopped.status == 0 and stopped.path["scored"] <= whole.path["scored"]
     result = goco.train(tables | {"rounds": 500}, out="run", resume=True)
     assert result.success and result.path["chosen"] == whole.path["chosen"]
     assert result.fun == pytest.approx(whole.fun, rel=1e-9)

@@ -193,7 +193,7 @@ def test_score_of_many_wide_rows_takes_fewer_rounds_and_leaves_the_model(experim
     tables = experiment(frame := orders(400), "logistic")
     exact = goco.train(tables, out="exact")
     monkeypatch.setattr("goco_mpi.linear.refit.MANY_ROWS", 1000)
-    assert not goco.train(tables | {"rounds": 8, "checkpoint": {"every": 3}}, out="run").success
+    assert goco.train(tables | {"rounds": 8, "checkpoint": {"every": 3}}, out="run").status == 0
     assert goco.train(tables, out="run", resume=True).nit < exact.nit
 
     x, y, run = scaled(frame), frame.is_dear, read_run(Path("run"))
@@ -302,7 +302,7 @@ def assert_same_run(result, whole):
 def test_stopped_run_has_a_model_and_resumes_to_the_same_one(searched, stage):
     tables, whole = searched
     stopped = goco.train(tables | {"rounds": stages(whole)[stage], "checkpoint": {"every": 3}}, out="run")
-    assert not stopped.success and stopped.test_score > stopped.test_baseline + 0.03
+    assert stopped.status == 0 and stopped.test_score > stopped.test_baseline + 0.03
     assert last_recorded_score() == stopped.test_score
     refit = read_run(Path("run")).run["result"]["refit"]
     assert refit["saved_model"] == ["search_rows", "training_rows", *[refit["saved_model"]] * 2, "all_rows"][stage]

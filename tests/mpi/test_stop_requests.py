@@ -144,7 +144,7 @@ def job(
 
 def check_ended_well(running: Job, reason: str) -> None:
     code, out, said = running.end()
-    assert code == 0, said
+    assert code == 3, said
     assert "stopped in round" in out
     assert "Traceback" not in said
     result = json.loads((running.directory / "out" / "run.json").read_text())["result"]
@@ -152,7 +152,7 @@ def check_ended_well(running: Job, reason: str) -> None:
     found = replay(read_run(running.directory / "out"))
     assert found.agrees
     assert found.n_steps > 0
-    assert "--resume" in out  # how to go on
+    assert (out + said).count("--resume") == 1  # how to go on
     left = sorted(path.name for path in running.directory.iterdir() if "out" in path.name)
     assert left == ["out", "out.checkpoints"]
 
@@ -211,9 +211,9 @@ def test_signal_during_setup_ends_the_run_before_its_first_round(mpiexec: list[s
         os.kill(running.pids[1], signal.SIGTERM)
         (tmp_path / "sent").touch()
         code, out, said = running.end()
-    assert code == 0, said
+    assert code == 3, said
     assert "stopped in round 0 of" in out
-    assert "--resume" in out
+    assert "--resume" in said
     assert list((tmp_path / "out.checkpoints").iterdir())
     result = json.loads((tmp_path / "out" / "run.json").read_text())["result"]
     assert result["stopped_by"] == "signal"

@@ -17,8 +17,8 @@ from goco_mpi.config.schema import to_dict
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.record import run_directory, software
 from goco_mpi.record.outcome import Outcome, RankFailure
-from goco_mpi.record.problems import find_problem
 from goco_mpi.record.run_directory import check_output, read_run, write_run
+from goco_mpi.record.verdict import verdict_of
 
 SPENT = {"bytes_sent": 96.0, "shard_gradients": 8.5}
 COLUMNS = ",".join(run_directory.HISTORY)
@@ -83,6 +83,9 @@ def test_result_contains_last_row_of_history(tmp_path):
         "stopped_by": "rounds",
         "resumed_from": None,
         "events_sha256": None,
+        "far_from_converged": True,
+        "exit_code": 0,
+        "problem": None,
     }
 
 
@@ -109,20 +112,20 @@ def test_losses_are_written_without_rounding(tmp_path):
         ({"kind": "gradient_coding"}, "raise model.l2, or use another method.kind"),
     ],
 )
-def test_advice_after_divergence_depends_on_the_method(tmp_path, method, way_out):
+def test_advice_after_divergence_depends_on_the_method(method, way_out):
     placement = {"placement": {"kind": "cyclic"}} if method["kind"] == "gradient_coding" else {}
     config = parse_config({"method": method, **placement})
     result = {"loss": 0.75, "loss_start": 0.5, "step_size": 0.1, "stopped_by": "rounds"}
-    problem = find_problem(config, result, tmp_path)
+    problem = verdict_of(config, result).problem
     assert "did not converge: the loss went from 0.5 to 0.75." in problem
     assert way_out in problem
-    assert find_problem(config, {**result, "stopped_by": "signal"}, tmp_path) is None
+    assert verdict_of(config, {**result, "stopped_by": "signal"}).exit_code == 3
 
 
 @pytest.mark.parametrize(("loss", "is_problem"), [(0.5 + 1e-15, False), (0.5 + 1e-6, True), (float("nan"), True)])
-def test_a_run_without_a_step_has_not_diverged(tmp_path, loss, is_problem):
+def test_a_run_without_a_step_has_not_diverged(loss, is_problem):
     result = {"loss": loss, "loss_start": 0.5, "step_size": 0.1, "stopped_by": "rounds"}
-    assert (find_problem(parse_config({"rounds": 2}), result, tmp_path) is not None) == is_problem
+    assert (verdict_of(parse_config({"rounds": 2}), result).problem is not None) == is_problem
 
 
 def test_run_directory_respects_umask(tmp_path):
@@ -352,11 +355,10 @@ def test_run_stopped_by_failed_ranks_has_a_problem(stopped_by, said, tmp_path):
         failures=[RankFailure(0, {}), RankFailure(2, {})],
         lost="shard 4 (9 of 90 rows)",
     )
-    problem = find_problem(CONFIG, write_run(tmp_path / "run", CONFIG, {}, stopped, False), tmp_path / "run")
-    assert problem.startswith(said)
-    assert problem.endswith(f"The record is in {tmp_path / 'run'}.")
+    result = write_run(tmp_path / "run", CONFIG, {}, stopped, False)
+    assert (result["exit_code"], result["problem"].startswith(said)) == (1, True)
     result = write_run(tmp_path / "run", CONFIG, {}, replace(stopped, stopped_by="rounds"), True)
-    assert find_problem(CONFIG, result, tmp_path / "run") is None
+    assert (result["exit_code"], result["problem"]) == (0, None)
 
 
 def test_library_versions_are_those_of_their_metadata() -> None:

@@ -5,6 +5,7 @@ import copy
 import io
 import json
 import tarfile
+import warnings
 from pathlib import Path
 from typing import Any
 
@@ -69,11 +70,26 @@ WITH_DEALS = Release("0.5.0", ["stopped", "resumed", "warm", "dealt", *UNFINISHE
 WITH_OWN_MODELS = Release("0.6.0", ["stopped", "resumed", "warm", "dealt"])
 
 
+def is_biased(run: Path | str) -> bool:
+    """Return whether the release itself has found a bias in a run. Only then does its model need the flag."""
+    return bool(read_run(Path(run)).run["result"].get("biased"))
+
+
+def flag_for(run: Path | str) -> list[str]:
+    return ["--allow-failed"] if is_biased(run) else []
+
+
+def stored_model(run: Path | str) -> Any:
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "The result may be biased")
+        return load_model(run, allow_failed=is_biased(run))
+
+
 def check_predictions(release, run, capsys):
-    expected, model = release.expected["runs"][run], load_model(run)
+    expected, model = release.expected["runs"][run], stored_model(run)
     np.testing.assert_allclose(model.coef_, expected["coef"], rtol=1e-12)
     np.testing.assert_allclose(model.intercept_, expected["intercept"], rtol=1e-12)
-    assert main(["predict", run, expected["data"]]) == 0
+    assert main(["predict", run, expected["data"], *flag_for(run)]) == 0
     now, before = capsys.readouterr().out.splitlines(), expected["printed"].splitlines()
     if hasattr(model, "classes_"):
         assert now == before
@@ -126,7 +142,7 @@ def assert_similar_outputs(found: Path | str, stored: Path | str, data: str) -> 
     """Check that the outputs of two models differ by at most a quarter of their deviation, in the root mean square."""
 
     def outputs(run: Path | str) -> Any:
-        model, rows = load_model(run), pd.read_csv(data, dtype={"zip": str})  # goco predict would need all ranks
+        model, rows = stored_model(run), pd.read_csv(data, dtype={"zip": str})  # goco predict would need all ranks
         rows = rows if hasattr(model, "encoding_") else rows[model.feature_names_in_]
         return model.predict_proba(rows) if hasattr(model, "classes_") else model.predict(rows)
 

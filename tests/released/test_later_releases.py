@@ -25,6 +25,7 @@ from released_files import (
     assert_same_outputs,
     check_predictions,
     check_replay,
+    flag_for,
 )
 from resumed_runs import resumed_in
 from sklearn.base import clone
@@ -85,7 +86,7 @@ def test_a_stored_run_predicts_and_scores_the_same(
 ) -> None:
     check_predictions(release, run, capsys)
     expected = release.expected["runs"][run]
-    scores = json.loads(goco("score", run, expected["data"], "--json"))["model"]
+    scores = json.loads(goco("score", run, expected["data"], "--json", *flag_for(run)))["model"]
     assert {name: scores[name] for name in expected["scores"]} == pytest.approx(expected["scores"], rel=1e-9)
 
 

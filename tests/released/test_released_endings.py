@@ -40,7 +40,7 @@ def test_a_provisional_model_says_if_it_has_not_converged(jobs):
     for reason, is_unfinished in (("tolerance", False), ("signal", True), ("rounds", True)):
         file.write_text(json.dumps(run | {"result": run["result"] | {"stopped_by": reason}}))
         with pytest.warns(UserWarning, match="was not evaluated|is unfinished") as caught:
-            load_model(file.parent)
+            load_model(file.parent, allow_failed=reason == "signal")
         assert "was not evaluated" in str(caught[-1].message)
         assert sum("--resume" in str(one.message) for one in caught) == int(is_unfinished)
 

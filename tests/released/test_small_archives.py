@@ -5,9 +5,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 from goco_command import goco
-from released_files import check_replay, unpack
-
-from goco_mpi import load_model
+from released_files import check_replay, stored_model, unpack
 
 RUNS = {
     "edition-3": {"finished": 883.576229},
@@ -37,5 +35,5 @@ def test_stored_runs_open(archive: str, tmp_path: Path, monkeypatch: pytest.Monk
         run = tmp_path / name
         monkeypatch.chdir(run.parent)
         assert run.name.replace("_", " ") in goco("report", run.name)
-        assert np.linalg.norm(load_model(run).coef_) == pytest.approx(norm, rel=1e-8)
+        assert np.linalg.norm(stored_model(run).coef_) == pytest.approx(norm, rel=1e-8)
         assert not check_replay(run)

@@ -10,7 +10,7 @@ import pandas as pd
 import pytest
 from changing_tables import fit, has_classes
 from goco_command import goco
-from released_files import Release
+from released_files import Release, flag_for, stored_model
 from waiting_ranks import wait_for_all_ranks
 
 from goco_mpi import load_model, train
@@ -28,7 +28,8 @@ def given_keys(name):
 
 def printed(run, name):
     keys = ["--set", "data.quotes=unchecked"] if name == "stray quotes.csv" else []  # new rows must not vanish
-    return goco("predict", run, name, *keys, *(f"--set={key}" for key in given_keys(name))).splitlines()[1:21]
+    keys += [f"--set={key}" for key in given_keys(name)]
+    return goco("predict", run, name, *keys, *flag_for(run)).splitlines()[1:21]
 
 
 @pytest.mark.parametrize(("rules", "name"), RUNS)
@@ -52,7 +53,7 @@ def test_a_finished_run_predicts_as_it_did_and_reports(rules, name, tmp_path, mo
     ],
 )
 def test_a_model_that_is_stored_again_keeps_its_decisions(rules, name, fields, tmp_path):
-    found = load_model(RELEASES[rules].unpack(tmp_path) / f"{name}.gossip").encoding_
+    found = stored_model(RELEASES[rules].unpack(tmp_path) / f"{name}.gossip").encoding_
     backslashes = dict(found.keys).get("backslashes")
     assert (found.marks_by_value, found.time_unit, found.allows_second_header, found.as_printed, backslashes) == fields
     assert pickle.loads(pickle.dumps(found)) == found == Encoding.from_array(found.to_array())
@@ -76,7 +77,7 @@ def test_a_killed_run_and_a_fit_keep_their_columns(rules, name, tmp_path):
         assert result.success
         model = load_model(out)
         if rules != "0":  # which had only numbers, and no encoding
-            assert model.encoding_.feature_names() == load_model(f"{name}.gossip").encoding_.feature_names()
+            assert model.encoding_.feature_names() == stored_model(f"{name}.gossip").encoding_.feature_names()
         np.testing.assert_allclose(model.coef_, expected["coef"], rtol=1e-4, atol=1e-5)
         for directory in filter(release.has, [f"{name}.fit", f"{name}.stopped"] * 2 if "fit" in expected else []):
             np.testing.assert_allclose(fit(name, directory).coef_, expected["fit"], rtol=1e-4, atol=1e-5)

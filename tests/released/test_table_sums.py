@@ -31,7 +31,7 @@ def test_a_narrow_table_is_resumed_with_the_checksum_of_its_run(tmp_path, monkey
 
     with monkeypatch.context() as patch:
         patch.setattr(checksums, "of_rows", of_release)
-        assert not train(keys | {"rounds": 4}, out=out).success
+        assert train(keys | {"rounds": 4}, out=out).status == 0
     assert asked == {False}
     for path in [out / "run.json", *tmp_path.rglob("complete.json")] if is_earlier else ():
         document = json.loads(path.read_text())

@@ -132,7 +132,7 @@ def test_one_rank_gets_no_findings_about_its_time(searched, source, tmp_path):
     ],
 )
 def test_advice_keeps_the_search_for_the_penalty(report, changed, searched, stopped_by, advice):
-    run = changed(searched, stopped_by=stopped_by)
+    run = changed(searched, stopped_by=stopped_by, far_from_converged=True)
     for text in report(run):
         assert advice in text
     for text in (*report(run), *report(run, searched)):

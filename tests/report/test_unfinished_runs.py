@@ -1,4 +1,4 @@
-"""Everything that uses an unfinished run warns of it."""
+"""Everything that uses an unfinished run warns of it, or refuses it."""
 
 import csv
 import json
@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from goco_mpi import load_model, train
+from goco_mpi import InputError, load_model, train
 from goco_mpi.cli.main import main
 from goco_mpi.record.result import STATUS
 from goco_mpi.report import figures, rank_figures, sections
@@ -72,8 +72,11 @@ def test_load_model_warns_of_each_unfinished_ending_only(stopped):
     for reason in STOPPED:
         change(stopped, "result", stopped_by=reason)
         with pytest.warns(UserWarning, match="'run' is unfinished: .* Continue it by goco run --resume") as caught:
-            load_model(stopped)
+            load_model(stopped, allow_failed=True)
         assert len(caught) == 1
+        if reason != "time_limit_s":
+            with pytest.raises(InputError, match="is refused"):
+                load_model(stopped)
     for reason in FINISHED:
         change(stopped, "result", stopped_by=reason)
         load_model(stopped)  # a warning is an error in these tests
@@ -107,7 +110,8 @@ def test_reports_and_comparisons_warn_once(stopped, goco):
 @pytest.mark.medium
 def test_the_times_of_an_unfinished_run_come_with_a_warning(tmp_path, monkeypatch, goco, mpiexec):
     monkeypatch.chdir(tmp_path)
-    Path("e.toml").write_text('rounds = 20\ndata.source = "synthetic"\nmethod.kind = "goco"\nrecord.timeline = true')
+    method = 'method = {kind = "goco", late_gradients = "wait"}'  # on a busy machine it would be biased
+    Path("e.toml").write_text(f'rounds = 20\ndata.source = "synthetic"\n{method}\nrecord.timeline = true')
     command = [*mpiexec, "-n", "2", sys.executable, "-m", "goco_mpi", "run", "e.toml", "--out", "other"]
     subprocess.run(command, capture_output=True, timeout=60, check=True)
     change(run := shutil.copytree(Path("other"), Path("run")), "result", stopped_by="signal")

@@ -52,7 +52,8 @@ def test_rest_at_a_biased_point_is_no_convergence():
     outcome = simulate_experiment(config("diabetes", "least_squares", 5000, tolerance=2e-3), 8)
     assert outcome.history[-1]["loss"] > (1 + 1e-5) * outcome.loss_optimum
     assert (outcome.stopped_by, outcome.converged) == ("no_progress", False)
-    assert "goco_exact" in outcome.warning
+    assert outcome.history[-1]["loss"] < 1.003 * outcome.loss_optimum
+    assert outcome.warning is None  # nobody would notice that error
 
 
 def test_the_average_weighs_the_same_steps_by_their_round():
@@ -75,8 +76,8 @@ def test_the_file_of_init_reports_its_error(method, ending, converged, tmp_path,
     assert main(["init", "breast_cancer", "--method", method]) == 0
     text = capsys.readouterr().out.replace("\nmomentum", "\n# momentum").replace("\nl2 =", "\nsearch = false\n# l2 =")
     (tmp_path / "e.toml").write_text(text)
-    assert main(["simulate", "e.toml", "--ranks", "4", "--out", "run"]) == 0
-    printed, result = capsys.readouterr().out, json.loads((tmp_path / "run/run.json").read_text())["result"]
+    assert main(["simulate", "e.toml", "--ranks", "4", "--out", "run"]) == (0 if converged else 4)
+    printed, result = "".join(capsys.readouterr()), json.loads((tmp_path / "run/run.json").read_text())["result"]
     assert printed.startswith(ending)
     assert "% of the initial error left" in printed
     assert ("'goco_exact' reaches the optimum" in printed) != converged

@@ -10,7 +10,6 @@ from sklearn.metrics import log_loss, r2_score
 from goco_mpi.config.reading import parse_config
 from goco_mpi.linear import remaining_error
 from goco_mpi.pieces.sums import Computation
-from goco_mpi.record.problems import find_problem
 from goco_mpi.record.result import result_of
 from goco_mpi.record.run_directory import write_run
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
@@ -19,14 +18,14 @@ GOCO = {"kind": "goco", "preconditioned": True, "average": True}
 
 
 def recorded(folder, features, targets, kind, method=GOCO, **tables):
-    """Return the result of a run on four ranks, its table in ``run.json``, and the reason for exit code 1."""
+    """Return the result of a run on four ranks, its table in ``run.json``, and the problem in that."""
     np.savez(folder / "rows.npz", features=features, targets=targets)
     data = {"source": str(folder / "rows.npz"), "test_fraction": 0.0}
     config = parse_config({"data": data, "model": {"kind": kind, "l2": 0.0}, "method": method, **tables})
     outcome = simulate_experiment(config, 4)
     write_run(folder / "run", config, {}, outcome, force=True)
     record = json.loads((folder / "run" / "run.json").read_text())["result"]
-    return result_of(config, outcome), record, find_problem(config, record, folder)
+    return result_of(config, outcome), record, record["problem"]
 
 
 def classes():

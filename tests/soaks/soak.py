@@ -35,7 +35,7 @@ from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import flat, parse_config, put
 from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.data.problem import load_problem
-from goco_mpi.errors import GocoError, InputError
+from goco_mpi.errors import POOR_RESULT, GocoError, InputError
 from goco_mpi.record.run_directory import RunRecord, read_params, read_result_params, read_run
 from goco_mpi.simulate.replay_run import replay
 
@@ -272,7 +272,7 @@ def run_once(plan: Plan, mpiexec: Sequence[str], time_limit_s: float = TIME_LIMI
             _watch(process, marker, plan, time_limit_s)
             seconds = time.monotonic() - start
             _expect_none_left(marker)
-            n_steps, stopped_by = _expect_sound(directory / "run", plan)
+            n_steps, stopped_by = _expect_sound(directory / "run", plan, process.returncode)
         except SoakError as error:
             text = (directory / "output").read_text(errors="replace")[-SHOWN:]
             raise SoakError(f"{plan}: {error}\n--- experiment.toml\n{plan.toml}--- output\n{text}---") from None
@@ -304,7 +304,7 @@ def _watch(process: subprocess.Popen[bytes], marker: str, plan: Plan, time_limit
             raise SoakError(f"it did not end within {time_limit_s:g} s")
         if plan.freezes:
             _freeze_one(marker, rng)
-    if process.returncode != 0:
+    if process.returncode not in (0, POOR_RESULT):
         raise SoakError(f"exit code {process.returncode}")
 
 
@@ -355,7 +355,7 @@ def _end_all(process: subprocess.Popen[bytes], marker: str) -> None:
     process.wait(LEFT_LIMIT_S)
 
 
-def _expect_sound(out: Path, plan: Plan) -> tuple[int, str]:
+def _expect_sound(out: Path, plan: Plan, code: int) -> tuple[int, str]:
     """Check a run's record; return its number of steps and by what it stopped."""
     try:
         run = read_run(out)
@@ -377,6 +377,10 @@ def _expect_sound(out: Path, plan: Plan) -> tuple[int, str]:
         allowed |= {"tolerance", "no_progress"}
     if stopped_by not in allowed:
         raise SoakError(f"it was stopped by {stopped_by}, and only {', '.join(allowed)} could")
+    result = run.run["result"]
+    is_poor = result.get("biased") or (stopped_by == "no_progress" and result.get("far_from_converged"))
+    if bool(code) != bool(is_poor):
+        raise SoakError(f"exit code {code} does not fit its record")
     with contextlib.chdir(out.parent):
         _expect_true_result(run, method)
     return found.n_steps, stopped_by

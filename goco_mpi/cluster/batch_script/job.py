@@ -167,6 +167,8 @@ class Scheduler:
         Variable with the directory in which the job was submitted.
     index : str
         Shell expression for the index in the job array, from 0.
+    place_in_chain : str
+        Shell expression for the number of this job in a chain, from 1.
     job : str
         Shell string with the id of the job and, if the scheduler reports it, the number of restarts.
     resume : callable (Job) -> list of str
@@ -198,6 +200,7 @@ class Scheduler:
     directives: Callable[[Job], list[str]]
     directory: str
     index: str
+    place_in_chain: str
     job: str
     resume: Callable[[Job], list[str]]
     settings: Callable[[Job], list[str]] = lambda job: []

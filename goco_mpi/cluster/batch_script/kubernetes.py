@@ -12,8 +12,8 @@ import shlex
 from pathlib import PurePosixPath
 
 from goco_mpi.cluster.batch_script.job import MAX_RESTARTS, Job, Run
-from goco_mpi.cluster.batch_script.supervise import SUPERVISE
-from goco_mpi.errors import InputError, check_one_of
+from goco_mpi.cluster.batch_script.supervise import STUDY, SUPERVISE
+from goco_mpi.errors import STOPPED, InputError, check_one_of
 from goco_mpi.mpi.cores import RANKS_PER_NODE
 
 KUBERNETES = "kubernetes"
@@ -134,13 +134,18 @@ def _script(job: Job, cores: int) -> list[str]:
         ]
     variables = f'env PATH="$PATH" OMP_NUM_THREADS={cores} {RANKS_PER_NODE}={job.ranks_per_node}'
     start = f'{variables} GOCO_JOB_END_TIME="$end" goco'
-    runs: list[str] = []
+    is_series = len(job.runs) > 1
+    runs = STUDY.splitlines() if is_series else []
     for run in job.runs:
-        command = f"{launch} -n {run.n_ranks} {start} {_arguments(job.experiment, run)}"
-        runs += ['[ -z "$stopped" ] || exit 143'] if runs else []  # an evicted pod has not finished its series
-        runs += [f"out={_quoted(run.out)}", f"supervise {command} || exit"]
-    if job.requeue:
-        runs.append('[ -z "$unfinished" ] || exit 143 # a new pod continues the run')
+        command = f"supervise {launch} -n {run.n_ranks} {start} {_arguments(job.experiment, run)}"
+        runs += [f"out={_quoted(run.out)}", f"study {command} || leave" if is_series else f"{command} || leave"]
+    if is_series:
+        runs.append('(exit "$skipped") || leave')
+    leave = 'leave() { exit "$?"; }'
+    if job.requeue:  # any other code would start a new pod
+        leave = (
+            f'leave() {{ code=$?; [ "$code$unfinished" != {STOPPED} ] || code=0; exit "$code"; }} # 0 after a stop file'
+        )
     return [
         *lines,
         f"tries={MAX_TRIES}",
@@ -153,6 +158,7 @@ def _script(job: Job, cores: int) -> list[str]:
         *SUPERVISE.splitlines(),
         'stop() { stopped=yes; [ -z "$run" ] || kill "$run" || true; }',
         "trap stop TERM # only this shell receives it",
+        leave,
         *runs,
     ]
 

@@ -52,6 +52,7 @@ LSF = Scheduler(
     directives=directives,
     directory="LS_SUBCWD",
     index="$((LSB_JOBINDEX - 1))",
+    place_in_chain='"$LSB_JOBINDEX"',
     job="$LSB_JOBID",
     requeue=_requeue,
     resume=lambda job: [f"exit {REQUEUE_CODE}"],

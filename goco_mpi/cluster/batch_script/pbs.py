@@ -54,6 +54,7 @@ PBS = Scheduler(
     directives=directives,
     directory="PBS_O_WORKDIR",
     index='"$PBS_ARRAY_INDEX"',
+    place_in_chain='"$PBS_ARRAY_INDEX"',
     job="$PBS_JOBID",
     resume=_resume,
     notices=_notices,

@@ -14,8 +14,8 @@ from goco_mpi.cluster.batch_script.launch import first_launch, has_trials, launc
 from goco_mpi.cluster.batch_script.lsf import LSF
 from goco_mpi.cluster.batch_script.pbs import PBS
 from goco_mpi.cluster.batch_script.slurm import SLURM
-from goco_mpi.cluster.batch_script.supervise import SUPERVISE
-from goco_mpi.errors import check_one_of
+from goco_mpi.cluster.batch_script.supervise import STUDY, SUPERVISE
+from goco_mpi.errors import STOPPED, check_one_of
 from goco_mpi.mpi.cores import RANKS_PER_NODE
 from goco_mpi.mpi.thread_level import UNBOUND_MVAPICH
 
@@ -157,16 +157,27 @@ train() {{ # train RANKS EXPERIMENT OUT [ARGUMENT...]: start a run, or resume it
 
 def _runs(job: Job, scheduler: Scheduler) -> str:
     """Render the runs, one after the other until one fails. The exit code of the script is that of the last run."""
-    lines = [" &&\n    ".join(_call(job, run) for run in job.runs)]
+    calls = [_call(job, run) for run in job.runs]
+    if job.members or len(calls) > 1:
+        lines = [STUDY, " &&\n    ".join([*(f"study {call}" for call in calls), '(exit "$skipped")'])]
+    else:
+        lines = calls
     if next_jobs := _next_jobs(job, scheduler):
         lines += ["code=$?", *next_jobs, 'exit "$code"']
     return "\n".join(lines) + "\n"
 
 
 def _next_jobs(job: Job, scheduler: Scheduler) -> list[str]:
-    """Render the restart of the job, and the exclusion of frozen nodes from the jobs that follow."""
+    """Render the restart of the job, the exclusion of frozen nodes from the jobs that follow, and the hand-over."""
     lines = [restart.after_runs(job, scheduler)] if job.requeue else []
-    return lines + (scheduler.exclude(job) if job.requeue or job.is_array else [])
+    if job.requeue or job.is_array:
+        lines += scheduler.exclude(job)
+    if job.chain > 1:
+        lines += [
+            "# The next job continues a stopped run. A dependency on the whole chain needs 0 from each job.",
+            f'if [ "$code" -eq {STOPPED} ] && [ {scheduler.place_in_chain} -lt {job.chain} ]; then code=0; fi',
+        ]
+    return lines
 
 
 def _call(job: Job, run: Run) -> str:

@@ -1,12 +1,14 @@
 """The shell code of ``--requeue``, which puts a job with an unfinished run back into the queue.
 
 A job that the scheduler has stopped starts again as long as it makes progress. A job that has failed starts again
-`MAX_RESTARTS` times. Divergence and invalid input are not requeued, as they would recur.
+`MAX_RESTARTS` times. Divergence, a poor result and invalid input are not requeued, as they would recur.
 
 The signal before the time limit is the one with which a user stops a job. Only the remaining time tells them apart.
 """
 
 from goco_mpi.cluster.batch_script.job import MARGIN_S, Job, Scheduler
+from goco_mpi.cluster.batch_script.supervise import WITH_RESULT
+from goco_mpi.errors import POOR_RESULT, STOPPED
 
 LAST_S = MARGIN_S + 70
 """A signal in the last so many seconds of a job comes from the scheduler, which may send it a minute early."""
@@ -25,15 +27,16 @@ rounds_before=$(rounds_done)
 
 
 def after_runs(job: Job, scheduler: Scheduler) -> str:
-    """Render the restart. It reads the exit code of the last run from ``code``, and sets that of the job."""
+    """Render the restart. It reads the exit code of the last run from ``code``."""
     return f"""\
 # A run that the scheduler has stopped starts again while it makes progress. One that a user has stopped does not.
 timed_out='' preempted=''
-was_cut_short() {{ [[ $code -gt 2 || ($code -eq 0 && -n $unfinished) ]]; }} # a rank was killed, or the run has stopped
+was_cut_short() {{ # a rank was killed, or the run has stopped
+    [[ $code -gt {POOR_RESULT} || ($code -eq {STOPPED} && -n $unfinished) ]]
+}}
 if [ -z "$cancelled" ] && was_cut_short; then
     {_lines(scheduler.read_end(job))}
     if [[ $unfinished = scheduler || $((ends_at - $(date +%s))) -le {LAST_S} ]]; then timed_out=yes; fi
-    if [[ -n $timed_out$preempted && $code -eq 0 ]]; then code=1; fi # the job has not done its work
 fi
 {_has_failed(job, scheduler)}\
 if [[ -n $timed_out$preempted && $(rounds_done) -gt $rounds_before ]]; then
@@ -49,9 +52,9 @@ def _has_failed(job: Job, scheduler: Scheduler) -> str:
         return ""
     lost = "$absent$(has_lost_node && echo yes)" if scheduler.guard and job.nodes > 1 else "$absent"
     return f"""\
-has_failed() {{ # whether the run has lost a node, or a rank (code above 2) after a checkpoint
+has_failed() {{ # whether the run has lost a node, or a rank (code above {POOR_RESULT}) after a checkpoint
     saved=$(ls -- "$out"{{,/}}.checkpoints/*/complete.json 2>/dev/null)
-    [[ -z $stopped && (($code -ne 0 && -n {lost}) || ($code -gt 2 && -n $saved)) ]]
+    [[ -z $stopped && (($code != {WITH_RESULT} && -n {lost}) || ($code -gt {POOR_RESULT} && -n $saved)) ]]
 }}
 """
 

@@ -9,6 +9,7 @@ import re
 import shlex
 
 from goco_mpi.cluster.batch_script.job import MARGIN_S, MAX_RESTARTS, MPIEXEC, SRUN, Job, Scheduler, clock
+from goco_mpi.cluster.batch_script.supervise import WITH_RESULT
 
 GUARD_PAUSE_S, GUARD_LOOKS = 10, 6
 """A run has ended if its claim stays the same for so many looks. A script that still runs ends the job sooner."""
@@ -92,7 +93,7 @@ def _requeue(job: Job) -> list[str]:
 
 def _guard(job: Job, outs: str) -> str:
     """Return the code that starts the guards. They are a step of their own, as an abort kills that of the ranks."""
-    restart = f'grep -qsx 0 -- "${{!#}}.ended" || {{ {_requeue(job)[-1]}; }}\n    ' if job.requeue else ""
+    restart = f'grep -qsx "{WITH_RESULT}" -- "${{!#}}.ended" || {{ {_requeue(job)[-1]}; }}\n    ' if job.requeue else ""
     variables = "n_nodes=$n_nodes failures=$failures" if job.requeue else "n_nodes=$n_nodes"
     return f"""\
 # shellcheck disable=SC2317,SC2329 # it is called on other nodes
@@ -143,6 +144,7 @@ SLURM = Scheduler(
     directives=directives,
     directory="SLURM_SUBMIT_DIR",
     index='"$SLURM_ARRAY_TASK_ID"',
+    place_in_chain='"$SLURM_ARRAY_TASK_ID"',
     job="$SLURM_JOB_ID, restarted ${SLURM_RESTART_COUNT:-0} times",
     resume=_resume,
     settings=_settings,

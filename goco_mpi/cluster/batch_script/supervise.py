@@ -3,12 +3,16 @@
 A launcher may hang beside a frozen node, and srun reports every abort as SIGKILL. The code is for any POSIX shell.
 """
 
+from goco_mpi.errors import POOR_RESULT, STOPPED
+
 GRACE_S = 20
 """Seconds that a launcher may outlive its run. With ULFM, healthy ranks may need 15 s."""
 KILL_S = 3
 """Seconds from SIGTERM, after which a launcher ends the ranks that it can reach, to SIGKILL."""
 LOOK_S = 2
 """Seconds between two looks at the files of a run, as other users share the file system."""
+WITH_RESULT = f"[0{STOPPED}{POOR_RESULT}]"
+"""The pattern of the exit codes of a run that no rank or node has ended by its failure."""
 
 # Pauses are counted, and not read from a clock, as the job may be suspended as a whole.
 SUPERVISE = f"""\
@@ -26,10 +30,10 @@ supervise() {{ # supervise COMMAND...: launch the run in $out, and return the ex
     fi
     rm -f -- "$out.ended" || return
     earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
-    if [ -n "$stopped$unfinished" ]; then
+    if [ -n "$stopped" ]; then
         echo "goco: the run in $out is not started, as the job was stopped." >&2
-        unfinished=${{unfinished:-signal}}
-        return 0
+        unfinished=signal
+        return {STOPPED}
     fi
     [ -z "$absent" ] || {{ echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }}
     "$@" &
@@ -57,9 +61,9 @@ supervise() {{ # supervise COMMAND...: launch the run in $out, and return the ex
     [ "$unfinished" != stop_file ] || unfinished=${{stopped:+signal}} # the file of a user ends only its own run
     if [ -s "$out.ended" ]; then
         {{ read -r code; absent=$(cut -d' ' -f2); }} <"$out.ended"
-    elif [ "$code" -gt 2 ] && has_result; then
-        grep -q '"problem": null' <"$out/run.json"
-        code=$?
+    elif [ "$code" -ne 1 ] && [ "$code" -ne 2 ] && has_result; then
+        recorded=$(sed -nE 's/^    "exit_code": ([0-9]+).*/\\1/p' <"$out/run.json")
+        code=${{recorded:-$code}}
     fi
     return "$code"
 }}
@@ -70,3 +74,15 @@ Sets ``run`` to the launcher's process, and ``absent`` to the frozen ranks' host
 
 ``unfinished`` is ``signal`` or ``scheduler`` if that has stopped a run, or kept it from starting. No run follows then.
 """
+
+STUDY = f"""\
+skipped=0
+study() {{ # study COMMAND...: a biased or slow method is a result, and the stop file ends only its own run
+    "$@"
+    code=$?
+    [ "$code" -ne {POOR_RESULT} ] || return 0
+    [ "$code$unfinished" = {STOPPED} ] || return "$code"
+    skipped={STOPPED}
+}}
+"""
+"""Wraps each run of a sweep or a series. If all of them return 0, ``skipped`` is the exit code of the job."""

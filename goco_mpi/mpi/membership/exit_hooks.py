@@ -18,7 +18,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from goco_mpi import forks
-from goco_mpi.errors import GocoError
+from goco_mpi.errors import POOR_RESULT, STOPPED, GocoError
 from goco_mpi.mpi import rank_process
 from goco_mpi.mpi.membership import pings
 
@@ -104,14 +104,14 @@ def note_command(code: int) -> None:
     _Process.is_command, _Process.exit_code = True, code
 
 
-def limit_exit() -> None:
-    """End the job if the `atexit` functions of the user and of libraries outlast the timeout of an exit."""
+def limit_exit(code: int) -> None:
+    """Exit with ``code`` if the `atexit` functions of the user and of libraries outlast the timeout of an exit."""
     from goco_mpi.mpi.membership.waiting import limit_of_environment
     from goco_mpi.mpi.membership.watchdog import watchdog
     from goco_mpi.protocol.membership.limits import Phase, of_program
 
     seconds = of_program(limit_of_environment(), has_answers=True)[Phase.EXIT].now_s(is_stopped=True)
-    _exit_limit.enter_context(watchdog(lambda: seconds, "the run is saved, but the exit of its model hangs.", 0))
+    _exit_limit.enter_context(watchdog(lambda: seconds, "the run is saved, but the exit of its model hangs.", code))
 
 
 def note_saving(place: object, has_failed: bool) -> None:
@@ -235,7 +235,8 @@ def _end() -> None:
         roll_call.abort("ended with the error above, and with it the job.")  # the program has replaced our hook
     else:
         grace_s = SAVING_GRACE_S if _Process.others_may_save else EXIT_GRACE_S
-        roll_call.end(_Process.exit_code, grace_s, _run_last_actions)
+        is_verdict = is_command() and _Process.exit_code in (STOPPED, POOR_RESULT)  # all ranks end with it, in order
+        roll_call.end(None if is_verdict else _Process.exit_code, grace_s, _run_last_actions)
 
 
 def _run_last_actions() -> None:

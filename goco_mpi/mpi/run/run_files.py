@@ -182,7 +182,6 @@ class RunDirectory(OutputDirectory):
     def _write_run(
         self, path: Path, config: RunConfig, environment: dict[str, Any], outcome: Outcome, check: Check
     ) -> dict[str, Any]:
-        from goco_mpi.record.problems import find_problem
         from goco_mpi.record.run_directory import write_run
 
         def check_all() -> None:
@@ -191,10 +190,9 @@ class RunDirectory(OutputDirectory):
 
         def write(outcome: Outcome) -> dict[str, Any]:
             of_job = {**environment, "job": self.claim.token, **self._point.origin}
-            judge = partial(find_problem, config, out=path)
             is_half_written = bool(outcome.absent) and not (path / "run.json").exists()  # by a frozen rank
             replaces = self.force or self.resume or is_half_written or self._result_of_job() is not None
-            return write_run(path, config, of_job, outcome, replaces, check_all, judge)
+            return write_run(path, config, of_job, outcome, replaces, check_all)
 
         self._session.stop_if_excluded()
         try:

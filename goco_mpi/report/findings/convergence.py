@@ -64,6 +64,8 @@ def _by_ending(facts: RunFacts) -> Finding:
     """Return the finding for a solver that has a test of convergence, and ended for another reason."""
     if facts.stopped_by == "target_loss":
         return Finding("good", "The run reached its target loss", "The loss fell to `stop.target_loss`.")
+    if facts.is_near:
+        return Finding("good", "The run came near the optimum", "The loss hardly changed in the last rounds.")
     if facts.stopped_by == "no_progress":
         text = "The loss no longer fell, but the gradient was not 0."
         return Finding("rounds", "The run had not converged", text, ("a larger `model.l2`",))
@@ -76,7 +78,7 @@ def _by_estimate(facts: RunFacts) -> Finding:
     text = f"An estimated {percent(facts.estimate)} of the initial error was left."
     if math.isnan(facts.estimate):
         text = "There is no estimate of the remaining error."
-    if facts.converged:
+    if facts.converged or facts.is_near:
         return Finding("good", "The run came near the optimum", text)
     tries: tuple[str, ...]
     if facts.exchange == "models":

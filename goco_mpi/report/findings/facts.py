@@ -92,6 +92,8 @@ class RunFacts:
     minibatches : bool
     estimate, converged, warning, biased
         For gossip: the estimated remaining error, whether it is within the tolerance, and the remedy.
+    is_near : bool
+        Whether the run has used up its rounds or has stalled, but too near the optimum for that to matter.
     stopped_by : str
     searches : bool
         Whether ``model.search`` chose the penalty.
@@ -129,6 +131,7 @@ class RunFacts:
     minibatches: bool = False
     estimate: float = math.nan
     converged: bool | None = None
+    is_near: bool = False
     warning: str = ""
     biased: bool = False
     stopped_by: str = "rounds"

@@ -25,15 +25,13 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from goco_mpi.config.penalty_search import with_one_fit
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.errors import GocoError, InputError, RunError, advice_for
+from goco_mpi.errors import POOR_RESULT, STOPPED, GocoError, InputError, RunError, advice_for
 from goco_mpi.record import checkpoint_files, resumable
 from goco_mpi.record.endings import ASKED_TO_STOP
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.output_file import FileKind
 from goco_mpi.record.own_files import check_writable
-from goco_mpi.record.problems import find_problem
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run, write_run
 from goco_mpi.record.spreadsheet_text import marked
 from goco_mpi.simulate.checkpoint.delayed_signals import GRACE_S
@@ -64,7 +62,7 @@ _DECISIONS_OF_WORKER = MemberDecisions()
 
 
 class _Simulated(NamedTuple):
-    """What a worker returns for a member that has come to its end."""
+    """The decided experiment of a finished member and its outcome, which a worker returns to the parent process."""
 
     config: RunConfig
     outcome: Outcome
@@ -218,12 +216,11 @@ def _missing_rows(record: RunRecord) -> str:
     return f"The run was resumed, and its history lacks rows before round {', '.join(map(str, rounds))}."
 
 
-def _failure(member: Member, record: RunRecord | None) -> str:
-    """Return why a complete run counts as failed, or an empty text."""
-    if record is None or member.config is None:
+def _failure(record: RunRecord | None) -> str:
+    """Return why a complete run counts as failed, or an empty text. A biased or slow method is a result of a study."""
+    if record is None or (verdict := record.verdict).exit_code != RunError.exit_code:
         return ""
-    config = with_one_fit(member.config.with_keys({"model.search": False}))  # with the rounds that it has had
-    return find_problem(config, record.run["result"], record.path) or ""
+    return f"{verdict.problem} The record is in {record.path}."
 
 
 def _summary(out: Path, member: Member) -> str:
@@ -234,7 +231,7 @@ def _summary(out: Path, member: Member) -> str:
     gap = "" if result["suboptimality"] is None else f", suboptimality {result['suboptimality']:.3g}"
     score = f", {record.score_text}" if record.has_own_model and record.score_text else ""
     facts = f"loss {result['loss']:.6g}{gap}{score}"
-    return _failure(member, record) or ". ".join(filter(None, [facts, _warning(record)]))
+    return _failure(record) or ". ".join(filter(None, [facts, _warning(record)]))
 
 
 def _simulate_all(members: Sequence[Member], out: Path, jobs: int, ended: Ended, noticed: Noticed, mode: str) -> None:
@@ -366,7 +363,7 @@ def _launch(command: Sequence[str]) -> str:
             except subprocess.TimeoutExpired:
                 process.kill()
             raise
-    if process.returncode == 0:
+    if process.returncode in (0, STOPPED, POOR_RESULT):  # the record of the run says which
         return ""
     lines = [line for line in errors.splitlines() if line.strip()]
     own_errors = [line.removeprefix("goco: ") for line in lines if line.startswith("goco: ")]
@@ -385,7 +382,7 @@ def _rows(
     if n_ranks is not None:
         row |= {"ranks": n_ranks, "run": member.identity and f"{member.identity}/{n_ranks}"}
     record = _record(out, member, n_ranks)
-    reason = member.config_error or reasons.get(member.identity, "") or _failure(member, record)
+    reason = member.config_error or reasons.get(member.identity, "") or _failure(record)
     if record is None:
         row |= {"status": FAILED if reason else MISSING, "reason": reason or _warning(_stored(out, member, n_ranks))}
         return [row | dict.fromkeys(HISTORY)]
