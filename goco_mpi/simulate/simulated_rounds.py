@@ -24,6 +24,7 @@ from goco_mpi.config.layout import (
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.config.size_limits import check_ranks
 from goco_mpi.core import encoding, metrics
+from goco_mpi.core.attendance import LONG_GAP
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.goco import age_grows
 from goco_mpi.core.methods.preconditioned import safe_step
@@ -319,6 +320,8 @@ class Simulation:
         if self.layout.topology.changing is not None or (age_grows(options) and self.layout.stragglers.lossy):
             return None
         matrix, stragglers = self.layout.mixing_matrix, self.layout.stragglers.scripted()
+        if self.layout.takes_over and LONG_GAP * stragglers.completion_rates().min() < 1.0:
+            return None  # the replicas take over from a very slow worker
         method = stacked_method(self.local_objectives, matrix, stragglers, options)
         if options.rates == "stated":
             return method

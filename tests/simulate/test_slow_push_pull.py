@@ -91,3 +91,13 @@ def test_a_rank_that_is_fast_again_works_and_replays(late):
     parts = Simulation(config, N_RANKS)
     replayed = replay_gossip(parts.method, parts.contexts, parts.mixings, parts.step_size, ends[0].events, parts.start)
     np.testing.assert_allclose(replayed, outcome.stacked_params, rtol=1e-12)
+
+
+@pytest.mark.parametrize(
+    "inject", [{"kind": "persistent", "ranks": [1], "factor": 150}, {"kind": "bernoulli", "probability": 0.95}], ids=str
+)
+def test_both_simulators_agree_if_a_script_makes_long_gaps(inject):
+    simulation = Simulation(experiment(240, **inject), N_RANKS)
+    params = simulation.run(lambda round_, x: True)
+    np.testing.assert_allclose(params, simulation.run_method(lambda round_, x: True), rtol=1e-9)
+    assert inject["kind"] == "bernoulli" or excess_loss(params.mean(axis=0)) < 1e-6
