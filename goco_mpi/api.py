@@ -114,7 +114,7 @@ def train(
     began_s = time.perf_counter()
     with _run_session(comm, ranks, ends_process, out, resume) as (session, signals):
         from goco_mpi.config.notices import graph_notices
-        from goco_mpi.data.decisions import check_new_output
+        from goco_mpi.data.decisions import needs_rows
         from goco_mpi.data.tasks import notify
         from goco_mpi.mpi.membership.own_signs import own
         from goco_mpi.mpi.run.checkpoint.job_experiment import decisions_of_job, experiment_of_job
@@ -123,6 +123,7 @@ def train(
         from goco_mpi.mpi.run.training import train_experiment
         from goco_mpi.mpi.stop.stop_requests import stop_file
         from goco_mpi.protocol.observer import CallAfterRound
+        from goco_mpi.record.own_files import check_new_output
 
         memory = session.size * session.rank_memory()
         resumed = Path(out) if out is not None and resume else None
@@ -130,8 +131,8 @@ def train(
         def read() -> "RunConfig":
             given = _read(config, overrides, verbose)
             _check_out_given(given, out, resume)
-            if out is not None:
-                check_new_output(given, Path(out))
+            if out is not None and needs_rows(given):
+                check_new_output(Path(out))
             return given
 
         def complete() -> "RunConfig":

@@ -24,9 +24,10 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.config.layout import lay_out
     from goco_mpi.config.reading import read_config
     from goco_mpi.config.size_limits import check_ranks
-    from goco_mpi.data.decisions import check_new_output, decided
+    from goco_mpi.data.decisions import decided, needs_rows
     from goco_mpi.record import run_directory
     from goco_mpi.record.claim import Claim
+    from goco_mpi.record.own_files import check_new_output
     from goco_mpi.record.resumed_experiment import with_recorded_decisions
     from goco_mpi.simulate.checkpoint import resume
     from goco_mpi.simulate.checkpoint.simulation_checkpoints import DirectoryCheckpoints
@@ -38,7 +39,8 @@ def run(options: argparse.Namespace) -> int:
     if options.resume:
         given = with_recorded_decisions(given, out, is_study=True)
     lay_out(given, options.ranks)  # a wrong graph should not wait for the data
-    check_new_output(given, out)
+    if needs_rows(given):
+        check_new_output(out)
     config = with_rates(decided(given, is_study=True, quiet=options.quiet), options.time)
     if given.model.standard_errors:
         notify("a simulation computes no standard errors. For these, use goco run.")

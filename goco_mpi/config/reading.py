@@ -23,6 +23,7 @@ from goco_mpi.config.compatibility import follows_nodes, has_effect, resolve, wi
 from goco_mpi.config.data_source import NO_PATHS, check_not_hidden, matches, split_source
 from goco_mpi.config.default_method import EXACT, default_method
 from goco_mpi.config.given_weights import with_rate_of_schedule
+from goco_mpi.config.gossip_defaults import with_converging_keys
 from goco_mpi.config.keys import RECORDED_KEYS, Key, allowed, keys_of, value_of
 from goco_mpi.config.matrix_input import with_matrix
 from goco_mpi.config.own_model_keys import has_own_model, with_checksum, with_short_max_age, without_open_keys
@@ -37,6 +38,7 @@ from goco_mpi.config.schema import (
 )
 from goco_mpi.config.size_limits import MAX_NESTING, check_nesting, check_shard_limit, too_deep
 from goco_mpi.config.store_manifest import is_store, read_manifest
+from goco_mpi.config.text_file import read_text
 from goco_mpi.config.toml_text import parse_toml
 from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.core.methods.allreduce import AllreduceOptions
@@ -109,11 +111,11 @@ def read_toml(path: Path, what: str) -> dict[str, Any]:
         If the file is missing or not TOML.
     """
     try:
-        return parse_toml(path.read_bytes().decode(), f"The {what} file {str(path)!r}")
+        return parse_toml(read_text(path), f"The {what} file {str(path)!r}")
     except OSError as error:
         advice = f" {_write_one(path)}" * (what == "experiment" and isinstance(error, IsADirectoryError))
         raise InputError(f"The {what} file {str(path)!r} cannot be read: {error.strerror}.{advice}") from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+    except (tomllib.TOMLDecodeError, UnicodeError) as error:
         advice = f" {_write_one(path)}" * (what == "experiment" and path.suffix != ".toml")
         raise InputError(f"The {what} file {str(path)!r} is not valid TOML: {error}.{advice}") from None
 
@@ -147,7 +149,8 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
     """
     check_nesting("The experiment", raw)
     raw = builtin(with_matrix(raw))
-    config = _parsed(given_experiment(_with_store(raw), _kind(raw)))
+    kind = _kind(raw)
+    config = _parsed(with_converging_keys(given_experiment(_with_store(raw), kind), kind))
     check_shard_limit(config.data.n_shards)
     return config
 

@@ -3,9 +3,6 @@
 A decided experiment has a value for each of these keys, and lists them in ``decided``. Deciding it again reads no file.
 """
 
-import os
-import re
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from goco_mpi.config.compatibility import resolve
@@ -17,7 +14,6 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.table import AUTO
 from goco_mpi.data.readers.formats import TABLES, find_files
 from goco_mpi.data.tasks import muted, notify
-from goco_mpi.record.own_files import check_writable
 
 if TYPE_CHECKING:
     from goco_mpi.data.first_look import FirstLook
@@ -99,9 +95,14 @@ def decided_for_store(given: RunConfig) -> RunConfig:
     except UnknownModelError:  # any targets can be stored as classes
         found, notices = decide(config.with_keys({"model.kind": "softmax"}))
     for notice in notices:
-        if not re.search(r"model\.(kind|search) = ", notice):
+        if key_of(notice) not in ("model.kind", "model.search"):
             notify(notice)
     return found
+
+
+def key_of(notice: str) -> str:
+    """Return the key of a notice of `_sentences`, which begins with it."""
+    return notice.partition(" = ")[0]
 
 
 def with_plain_decisions(config: RunConfig) -> RunConfig:
@@ -119,12 +120,6 @@ def with_plain_decisions(config: RunConfig) -> RunConfig:
     if _has_open_columns(config) and find_files(config.data)[0] not in TABLES:
         config = _with_open_keys(config, _OF_DATA)
     return config
-
-
-def check_new_output(config: RunConfig, out: Path) -> None:
-    """Refuse a new run directory that cannot be written, before the decisions for an experiment read any rows."""
-    if needs_rows(config) and not os.path.lexists(out):
-        check_writable(out, "--out")
 
 
 def needs_rows(config: RunConfig) -> bool:
@@ -168,17 +163,13 @@ def _of_model(config: RunConfig, look: FirstLook) -> dict[str, Any]:
 
 
 def _of_columns(config: RunConfig, look: FirstLook) -> dict[str, Any]:
-    """Return the hashing and the precision that save time and memory in a large table."""
+    """Return the hashing that saves time and memory in a large table."""
     data, found = config.data, dict[str, Any]()
     limit = data.max_categories or look.early_hashing()
     if data.max_categories is None and isinstance(limit, int):
         found["data.max_categories"] = limit
         if data.n_categories is None:
             found["data.n_categories"] = look.n_categories_above(limit) or None
-    is_rough = config.searches and config.method.tolerance == AUTO and look.only_predicts  # type: ignore[comparison-overlap]
-    has_numbers = look.encoding is not None and bool(look.encoding.numeric)
-    if data.dtype is None and isinstance(limit, int) and is_rough and has_numbers and look.has_short_numbers:
-        found["data.dtype"] = "float32"
     return found
 
 
@@ -193,7 +184,6 @@ def _sentences(given: RunConfig, config: RunConfig) -> list[str]:
         "model.search": "the penalty matters for these data" if config.searches else None,
         "model.l2": "a short search on training rows has chosen that",
         "data.max_categories": "rare values explain little" if config.data.max_categories != AUTO else None,
-        "data.dtype": "it holds the numbers that were read" if config.data.dtype == "float32" else None,
     }
     return [
         f"{key} = {'true' if value is True else repr(value)}, as {reason}."

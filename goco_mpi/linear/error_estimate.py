@@ -40,14 +40,14 @@ def estimate(
 ) -> Assessment:
     """Assess a result, given this rank's ``pieces``. Every rank calls ``add_up`` twice, however it rounds."""
     objective, params, shards = problem.objective, ended.params, [problem.read(piece) for piece in pieces]
-    first, is_regression = matrix.first_params(np.zeros_like(params)), objective.is_regression and problem.intercept
+    first = matrix.constant
 
     own = np.zeros(2 * len(params) + 1)
     for rows in shards:
         own[: len(params)] += objective.gradient(params, rows)
         table, columns = params.reshape(objective.n_features, -1), rows.matrix.columns
         own[len(params) : -1].reshape(table.shape)[columns] += moments(objective, table[columns], rows, (2,))[0]
-        own[-1] += objective.loss(first, rows) if is_regression else 0.0
+        own[-1] += objective.loss(first, rows)
     gradient, diagonal, (constant,) = np.split(add_up(own), [len(params), -1])
     diagonal = diagonal + objective.strengths
     by_diagonal = np.divide(gradient, diagonal, out=np.zeros_like(gradient), where=diagonal > 0.0)
@@ -58,7 +58,7 @@ def estimate(
     slopes, *hessian = add_up(own) + of_penalty
     error = min(_newton_gain(slopes, np.array(hessian)), ended.loss)
 
-    constant = float(constant) if is_regression else math.inf
+    constant = float(constant) if problem.intercept else math.inf
     allowed = ended.allowed_error(tolerance, constant) / (1.0 if has_settled else DOUBT)
     return Assessment(constant, error=error if math.isfinite(error) else None, allowed=allowed)
 

@@ -35,7 +35,7 @@ def of_coefficients(n_rows: float) -> float:
     return max(float(f"{0.04 / math.sqrt(n_rows):.0e}"), FINEST) if n_rows >= MANY_ROWS else FINEST
 
 
-def only_predicts(n_rows: float, starts: Sequence[int], classifies: bool, searches: bool) -> bool:
+def searches_roughly(n_rows: float, starts: Sequence[int], classifies: bool, searches: bool) -> bool:
     """Return whether a model is a classifier of a large table with many categories, whose search is approximate.
 
     ``starts`` has the first feature of each categorical column and the end of the last; it is empty for other data,

@@ -9,14 +9,15 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import InputError
-from goco_mpi.linear.problem import EPSILON, Problem, best_intercept, measure_columns
+from goco_mpi.linear.constant_model import best_intercepts, constant_params
+from goco_mpi.linear.problem import EPSILON, Problem, measure_columns
 from goco_mpi.pieces.sums import Computation, Sum, Sums
 
 if TYPE_CHECKING:
     from goco_mpi.linear.solvers.state import InterimResult, SolverState
 
 DEFAULT_TOLERANCE = 0.03
-"""The tolerance by which a run without one is judged, and which ``goco init`` writes: an error of about 0.1 %."""
+"""The tolerance of gossip by default, and that by which a run without one is judged: an error of about 0.1 %."""
 FIRST_CHECK, CHECK_GROWTH = 6, 1.22
 """The round of the first check of the loss, and the factor between the rounds of two checks."""
 WINDOW, MARGIN = 1.45, 3.0
@@ -25,10 +26,12 @@ twice that change is left."""
 N_PASSES, MAX_PASSES, MAX_EXACT_PASSES = 10, 200, 10_000
 """Largest number of gradients: for the estimate after the rounds, for its proof, and for ``record.optimum``."""
 EXACT_TOLERANCE = 1e-8
+LEAST_GAIN = 0.02
+"""Gain over the best constant, relative to the loss, below which a model need not be more precise."""
 ROUNDING = 1e-10
 """Relative difference of two losses at the same parameters, whose rows were added up in another order."""
 EXACT_FIT = 1e-10
-"""Loss of a regression, relative to that of the best constant, below which it fits exactly."""
+"""Loss, relative to that of the best constant, below which it fits exactly."""
 MARGIN_OF_PROOF = 0.01
 """Error of the estimate of F*, relative to the allowed error of a run."""
 
@@ -39,14 +42,15 @@ Run = Callable[[Computation[Any]], Any]
 def allowed_error(tolerance: float, loss: float, first_loss: float | None, constant: float = math.inf) -> float:
     """Return the largest F - F* within a tolerance.
 
-    ``first_loss`` is F at the start, or None after a warm start. For a regression ``constant`` is F at the best one.
+    ``first_loss`` is F at the start, or None after a warm start. ``constant`` is F at the best constant.
 
     Examples
     --------
     >>> round(allowed_error(0.1, 2.0, 10.0), 6), round(allowed_error(0.1, 2.0, 2.5), 6)
     (0.02, 0.005)
     """
-    scale = abs(loss) if first_loss is None else min(abs(loss), max(min(first_loss, constant) - loss, 0.0))
+    gain = math.inf if first_loss is None else min(first_loss, constant) - loss
+    scale = min(abs(loss), max(gain, LEAST_GAIN * abs(loss) if math.isfinite(constant) else 0.0))
     return tolerance**2 * scale + 16 * EPSILON * abs(loss) + EPSILON * math.sqrt(EPSILON) * abs(first_loss or 0.0)
 
 
@@ -154,7 +158,7 @@ class Assessment:
     Attributes
     ----------
     constant : float
-        For a regression with an intercept, F at the best constant; otherwise infinite.
+        F at the best constant; infinite for a model without an intercept.
     optimum : float or None
         F*, if it was asked for and found.
     error : float or None
@@ -216,17 +220,16 @@ def is_below(loss: float, optimum: float, reference: float) -> bool:
 
 
 def constant_loss(problem: Problem) -> Computation[float]:
-    """Return F at the best constant of a regression with an intercept; infinite for other models."""
+    """Return F at the best constant; infinite for a model without an intercept."""
 
     def loss() -> Sums[float]:
-        if not (problem.objective.is_regression and problem.intercept):
+        if not problem.intercept:
             return math.inf
-        params = np.zeros(problem.objective.n_params)
         try:
-            params[-1] = best_intercept(problem.objective, (yield from measure_columns(problem)))
+            intercepts = yield from best_intercepts(problem, (yield from measure_columns(problem)))
         except InputError:  # float64 cannot compute with these columns
             return math.inf
-        return (yield from _loss(problem, params))
+        return (yield from _loss(problem, constant_params(intercepts, problem.objective.n_params)))
 
     return Computation("best constant", loss)
 

@@ -149,6 +149,12 @@ def without_marker(out: Path, names: Collection[str], marker: str, option: str) 
     )
 
 
+def check_new_output(out: Path) -> None:
+    """Refuse a new run directory that cannot be written, so that no rows are read in vain."""
+    if not os.path.lexists(out):
+        check_writable(out, "--out")
+
+
 def check_writable(out: Path, option: str) -> None:
     """Raise an InputError if no file can be written in a directory, or in its place if it does not exist yet."""
     try:

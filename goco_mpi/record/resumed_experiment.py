@@ -5,9 +5,11 @@ from pathlib import Path
 from typing import Any
 
 from goco_mpi.config.data_keys import UNCHECKED
+from goco_mpi.config.gossip_defaults import CONVERGING_KEYS
 from goco_mpi.config.keys import keys_of, value_of
 from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import RunConfig
+from goco_mpi.core.methods import method_class
 from goco_mpi.errors import InputError
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.resumable import resumable_checkpoints
@@ -41,9 +43,14 @@ def _as_recorded(config: RunConfig, recorded: RunConfig, is_study: bool) -> RunC
             return False
         if key.startswith("method.") and config.method.kind != recorded.method.kind:
             return False
+        if key in CONVERGING_KEYS and not method_class(config.method.kind).has_standby_holders:
+            return False  # the plain method is a choice of the user
         return key in known and key != "rounds" and value_of(config, key) == known[key].default
 
-    decided = config.with_decided({key: value_of(recorded, key) for key in recorded.decided if is_open(key)})
+    keys = [key for key in recorded.decided if is_open(key)]
+    if config.method.kind == recorded.method.kind:
+        keys += [key for key in CONVERGING_KEYS if key in config.decided]
+    decided = config.with_decided({key: value_of(recorded, key) for key in keys})
     options = recorded.data.reader_options
     if ReaderOption.UNCHECKED_QUOTES in options and config.data.quotes == UNCHECKED and recorded.data.quotes is True:
         decided = decided.with_keys({"data.quotes": True})  # the same in other words

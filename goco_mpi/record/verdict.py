@@ -14,7 +14,7 @@ from goco_mpi.record.endings import ASKED_TO_STOP
 from goco_mpi.record.result_table import absent_ranks
 
 MAX_RISE = 2.0
-"""Factor by which the loss of a preconditioned regression may exceed that of the best constant, at which it begins."""
+"""Factor by which the loss of a preconditioned run may exceed that of the best constant, at which it begins."""
 
 
 class Verdict(NamedTuple):

@@ -160,7 +160,7 @@ class Simulation:
             return False
         first = np.zeros_like(self.start)
         if self.preconditioner_set_up is not None and not self.start.any():
-            first = self.preconditioner_set_up.method.matrix.first_params(first)
+            first = self.preconditioner_set_up.method.matrix.constant
         mean = stacked_params.mean(axis=0)
         loss, first_loss = self.problem.loss(mean), self.problem.loss(first)
         if self._checks.safe_step is not None:

@@ -22,7 +22,7 @@ worker with a late gradient still gossips.
 unless the worker has skipped rounds. m_i is the change of x_i in the round before, times 1 minus the w_ij of the older
 messages that were mixed in that round. Without this factor, late messages make the parameters oscillate and grow.
 
-Three options wrap the method, so that the experiment of ``goco init --method goco`` runs
+Three options wrap the method, so that an experiment with only its name runs
 ``Preconditioned(Averaged(RecentParams(AdaptiveWeights(Goco))))``. With ``rates`` the a_ik follow observed completion
 rates (``adaptive_weights.py``). With ``preconditioned`` the step is along P^-1 g_i (``preconditioned.py``). With
 ``average`` the result is an average of the late rounds (``averaged.py``).

@@ -126,7 +126,7 @@ class Lbfgs(Method[Any]):
         prepared = problem.preparation
         starts = None if prepared is None or prepared.scale is not None else prepared.category_starts
         shape = context.n_samples, [] if starts is None else starts.tolist()
-        if plan is not None and precision.only_predicts(*shape, not problem.objective.is_regression, plan.is_short):
+        if plan is not None and precision.searches_roughly(*shape, not problem.objective.is_regression, plan.is_short):
             plan = replace(plan, is_approximate=True)
         return precision.of_coefficients(context.n_samples), plan
 

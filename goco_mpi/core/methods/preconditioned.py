@@ -5,7 +5,7 @@ That is the same method in the variables P^(1/2) x. All ranks share one P
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
@@ -22,9 +22,9 @@ from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.linear.problem import Problem
 from goco_mpi.linear.solvers.fixed_preconditioner import (
     FixedPreconditioner,
-    curvature_of_all,
+    at_constant,
     curvature_of_each_shard,
-    fixed_preconditioner,
+    following_curvature,
 )
 from goco_mpi.pieces.sums import Sums
 
@@ -49,24 +49,26 @@ def precondition(
     InputError
         If no model can be fitted to these features.
     """
-    matrix, bound = yield from fixed_preconditioner(problem, placement.n_workers / float(placement.replication.mean()))
+    spread = placement.n_workers / float(placement.replication.mean())
     if options.learning_rate is not None:
+        matrix, _ = yield from at_constant(problem, spread)
         return matrix, StepSchedule(options.learning_rate * options.learning_rate_scale, options.decay_rounds)
-    method, classifies = method_class(options.kind), not problem.objective.is_regression
-    whole = yield from curvature_of_all(problem, matrix, bound)
+    matrix, expansion = yield from following_curvature(problem, spread)
+    method, whole = method_class(options.kind), matrix.curvature
+    is_bound = not problem.objective.is_regression and matrix.followed is None
     is_cautious = method.reaches_optimum or options.late_gradients == "reuse" or options.batch_size is not None
-    if classifies and not is_cautious:  # gradients are bounded, so that the decay makes up for a step that is too long
+    if is_bound and not is_cautious:  # gradients are bounded, so that the decay makes up for a step that is too long
         curvature = whole / CLASSIFICATION_RATE * late_weight
     else:
         # The shards of a rank exceed F in different directions, so that their squares add up.
         weights = encoding_weights * placement.n_workers / placement.n_shards
-        excess = weights * np.maximum((yield curvature_of_each_shard(matrix, bound)) - whole, 0.0)
+        excess = weights * np.maximum((yield curvature_of_each_shard(matrix, expansion)) - whole, 0.0)
         of_ranks = float((whole * weights.sum(axis=1) + np.linalg.norm(excess, axis=1)).max())
         curvature = max(whole, of_ranks / step_size.STABLE) * (2.0 if is_cautious else 1.0)
-    decay = CLASSIFICATION_DECAY if classifies and options.batch_size is None else REGRESSION_DECAY
+    decay = CLASSIFICATION_DECAY if is_bound and options.batch_size is None else REGRESSION_DECAY
     tau = None if method.reaches_optimum else max(float(round(decay * curvature)), 1.0)
     first = step_size.from_curvature(curvature, options.learning_rate_scale)
-    return replace(matrix, curvature=whole), StepSchedule(first, options.decay_rounds or tau)
+    return matrix, StepSchedule(first, options.decay_rounds or tau)
 
 
 def safe_step(method: Method[Any], step_size: Callable[[int], float]) -> Callable[[Array], Array] | None:

@@ -2,8 +2,12 @@
 
     P = X' diag(c) X + l2 + R
 
-c is the second derivative of each row's loss at the start. R is diagonal. It is above 0 only for columns that lie on
-few ranks, whose own curvature there would be up to ranks / copies times that of F.
+c is the second derivative of each row's loss at the point at which the rounds begin. R is diagonal. It is above 0 only
+for columns that lie on few ranks, whose own curvature there would be up to ranks / copies times that of F.
+
+That point is the best constant. But the curvature at the optimum may be far from that at the start, as with classes
+that are nearly separable. If a few trial steps stall, the exact solver follows the curvature, and P is made where it
+has settled.
 
 P depends on the data and the placement alone. A resumed run and a replay therefore compute it again.
 """
@@ -16,14 +20,17 @@ from functools import partial
 import numpy as np
 
 from goco_mpi.compute import threads
-from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import InputError
-from goco_mpi.linear.objectives import LeastSquares, Objective, WeightedRows
-from goco_mpi.linear.problem import Columns, Piece, Problem, best_intercept, measure_columns
+from goco_mpi.linear.constant_model import best_intercepts, constant_params
+from goco_mpi.linear.problem import Columns, Problem, measure_columns
+from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, allowed_error
+from goco_mpi.linear.solvers.expansion import Expansion, bound_at_constant
 from goco_mpi.linear.solvers.hessian_plan import plan_hessian
 from goco_mpi.linear.solvers.hessian_sums import preconditioner
 from goco_mpi.linear.solvers.preconditioner import Preconditioner
+from goco_mpi.linear.solvers.start import Start
+from goco_mpi.linear.solvers.state import SolverState
 from goco_mpi.pieces.sums import Computation, Sum, Sums, agreed, computed_alone
 from goco_mpi.pieces.terms import Term, dense
 
@@ -31,26 +38,36 @@ MIN_ROWS_PER_COLUMN = 64
 """Sampled rows per column of the exact block. With fewer it underestimates some curvatures by more than a quarter."""
 WHOLE_PRODUCTS, WIDE_PRODUCTS = 3, 5
 """Hessian products for an eigenvalue. Only one that is far above the others matters, and few products find it."""
+TRIAL_STEPS, TRIAL_ROWS_PER_PARAMETER, LEAST_TRIAL_ROWS = 10, 512, 20_000
+"""The length of the trial, and the size of its sample."""
+STALLED = 0.3
+"""Gain of the trial's last step, relative to the allowed error, from which gossip would need hundreds of rounds."""
+SETTLED, MAX_PASSES = 0.1, 60
+"""The tolerance at which the curvature has settled, and the most gradients that the solver takes for that."""
 
 
 @dataclass(frozen=True, eq=False)
 class FixedPreconditioner:
-    """The matrix P. All classes of a model have the same block.
+    """The matrix P.
 
     Attributes
     ----------
     columns : Columns
         Without a shift of the targets.
     block : Preconditioner
-    first_intercept : float
-        The intercept from which on P bounds the curvature.
+        For all outputs, or one that serves each of them.
+    constant : ndarray of shape (n_params,)
+        The best model with only intercepts.
+    followed : ndarray of shape (n_params,), or None
+        The parameters to which the solver has followed the curvature; None if P is that of the constant.
     curvature : float
-        The result of `curvature_of_all`, if it was computed.
+        An estimate of the largest eigenvalue of P^-1 times the Hessian of F. It is at least 1.
     """
 
     columns: Columns
     block: Preconditioner
-    first_intercept: float
+    constant: Array
+    followed: Array | None = None
     curvature: float = 1.0
 
     def solve(self, gradient: Array) -> Array:
@@ -60,55 +77,31 @@ class FixedPreconditioner:
         if columns.shift is not None:
             table -= columns.shift[columns.used, None] * table[-1]
         with threads.single_blas():
-            if self.block.is_whole and table.shape[1] > 1:  # all classes in one product
-                solved = self.block.factors[0].T @ (self.block.factors[0] @ table)
-            else:
-                solved = np.stack([self.block.solve(own) for own in np.ascontiguousarray(table.T)], axis=1)
-        return columns.params(solved, table.shape[1])
+            return columns.params(self.solve_at_point(table.reshape(-1)), table.shape[1])
+
+    def solve_at_point(self, gradient: Array) -> Array:
+        """Return `solve` in the terms of a solver's point."""
+        block = self.block
+        if len(gradient) == block.diagonal.size:
+            return block.solve(gradient)
+        table = gradient.reshape(len(block.diagonal), -1)
+        if block.is_whole:  # all classes in one product
+            return (block.factors[0].T @ (block.factors[0] @ table)).reshape(-1)
+        return np.stack([block.solve(own) for own in np.ascontiguousarray(table.T)], axis=1).reshape(-1)
 
     def first_params(self, params: Array) -> Array:
-        """Return the parameters with which the rounds begin: those of a warm start, or the first intercept."""
+        """Return the parameters with which the rounds begin. Far from ``followed``, the steps would be too long."""
+        if self.followed is not None:
+            return self.followed.copy()
         if params.any():  # no step would change the columns that are left out
             return self.columns.params(self.columns.point(params), len(params) // self.columns.n_all)
-        return np.append(params[:-1], self.first_intercept)
+        return self.constant.copy()
 
 
-@dataclass(frozen=True, eq=False)
-class QuadraticBound:
-    """The least squares problem whose rows have c in their weights. P is about its Hessian.
+def at_constant(problem: Problem, spread: float) -> Sums[tuple[FixedPreconditioner, Expansion]]:
+    """Return P at the best constant, and what it is made from.
 
-    Attributes
-    ----------
-    problem : Problem
-    columns : Columns
-        Without a shift, as the rows are shifted already.
-    l2 : ndarray
-        The penalty of each column that is used.
-    """
-
-    problem: Problem
-    columns: Columns
-    l2: Array
-
-    def piece(self, shard: int) -> Piece:
-        """Return the rows of a shard."""
-        return self.problem.piece(shard, self.columns)
-
-    def hessian_product(self, direction: Array, shard: int) -> Term:
-        """Return the Hessian of a shard's loss times a direction."""
-        found = self.piece(shard)
-        outputs = found.rows.matrix.times(found.own(direction[:, None])) * found.rows.weights[:, None]
-        return found.term(found.rows.matrix.pull_back(outputs).reshape(-1), 1)
-
-    def random_gradient(self, shard: int) -> Term:
-        """Return the gradient of a shard's loss for random residuals."""
-        found = self.piece(shard)
-        values = np.sqrt(found.rows.weights) * stream(0, Purpose.CURVATURE, shard).standard_normal(found.rows.n_rows)
-        return found.term(found.rows.matrix.pull_back(values[:, None]).reshape(-1), 1)
-
-
-def fixed_preconditioner(problem: Problem, spread: float) -> Sums[tuple[FixedPreconditioner, QuadraticBound]]:
-    """Return P and its problem. ``spread`` is the ranks per copy: a row's weight on a rank relative to that in F.
+    ``spread`` is the ranks per copy: a row's weight on a rank relative to that in F.
 
     Raises
     ------
@@ -119,54 +112,58 @@ def fixed_preconditioner(problem: Problem, spread: float) -> Sums[tuple[FixedPre
     columns = yield from measure_columns(problem)
     if not len(columns.used):
         raise InputError("method.preconditioned = true needs a feature that is not 0. Check data.source.")
-    intercept = best_intercept(objective, columns)
+    intercepts = yield from best_intercepts(problem, columns)
     columns = replace(columns, target_shift=0.0)
-
-    def rows(shard: int) -> WeightedRows:
-        own = problem.piece(shard, columns).rows
-        return own.changed(
-            weights=own.weights * row_bounds(objective, own.targets, intercept, own.offsets), offsets=None
-        )
-
-    squares = Problem(LeastSquares(objective.n_features, 0.0), rows, problem.n_pieces, problem.intercept)
     l2 = objective.strengths[:: objective.n_outputs][columns.used]
-    bound = QuadraticBound(squares, replace(columns, shift=None), l2)
-    diagonal = np.maximum(l2, (yield from _for_rare_columns(bound, spread)))
-    plan = plan_hessian(columns, l2, 1, quadratic=False)
+    bound = bound_at_constant(problem, columns, l2, intercepts)
+    block = yield from _factorised(bound, spread)
+    return FixedPreconditioner(columns, block, constant_params(intercepts, objective.n_params)), bound
+
+
+def following_curvature(problem: Problem, spread: float) -> Sums[tuple[FixedPreconditioner, Expansion]]:
+    """Return `at_constant` with its largest curvature, or a later P if its steps stall."""
+    matrix, expansion = yield from at_constant(problem, spread)
+    matrix = replace(matrix, curvature=(yield from _curvature_of_all(matrix, expansion)))
+    if not (yield from _stalls(problem, matrix)):
+        return matrix, expansion
+
+    solver: SolverState = Start(np.zeros_like(matrix.constant))
+    while solver.ending is None and solver.n_passes < MAX_PASSES:
+        solver = yield from solver.iterate(problem, SETTLED)
+    params = yield from agreed(solver.params())
+    if problem.objective.quadratic:  # it is R that has shortened the steps
+        return replace(matrix, followed=params), expansion
+    table = yield from agreed(matrix.columns.point(params).reshape(len(expansion.l2), -1))
+    expansion = Expansion(problem, matrix.columns, expansion.l2, table)
+    matrix = replace(matrix, block=(yield from _factorised(expansion, spread)), followed=params)
+    return replace(matrix, curvature=(yield from _curvature_of_all(matrix, expansion))), expansion
+
+
+def _factorised(expansion: Expansion, spread: float) -> Sums[Preconditioner]:
+    """Return the Hessian with the penalty and R."""
+    columns, l2 = expansion.columns, expansion.l2
+    diagonal = np.maximum(l2, (yield from _for_rare_columns(expansion, spread)))
+    plan = plan_hessian(columns, l2, expansion.n_outputs, quadratic=False)
     fraction = max(plan.fraction, min(MIN_ROWS_PER_COLUMN * len(plan.head) / columns.n_rows, 1.0))
     plan = yield from agreed(replace(plan, fraction=fraction))
-    block, _ = yield from preconditioner(squares, bound.columns, diagonal, plan, np.zeros(len(l2)))
+    block, _ = yield from preconditioner(expansion.problem, columns, diagonal, plan, expansion.table.reshape(-1))
     assert block is not None  # only a sample of each piece may give none
-    return FixedPreconditioner(columns, block, intercept), bound
+    return block
 
 
-def row_bounds(objective: Objective, targets: Array, intercept: float, offsets: Array | None = None) -> Array | float:
-    """Return the second derivative of each row's loss for P.
-
-    With a log link it has no upper bound. The mean of its values at the start and at the row's own target is then at
-    least half of those in between. That of a classification is largest at the output 0, whatever the offsets are.
-    """
-    if objective.n_outputs > 1:
-        return 1.0 / objective.n_outputs
-    if objective.quadratic or not objective.is_regression:
-        return objective.curvatures(np.zeros(len(targets)), targets)
-    first = objective.curvatures(np.full(len(targets), intercept) if offsets is None else intercept + offsets, targets)
-    fitted = objective.curvatures(np.array(objective.link(targets)), targets)
-    return 0.5 * (first + np.where(np.isfinite(fitted), fitted, 0.0))  # a target of 0 has no logarithm
-
-
-def _for_rare_columns(bound: QuadraticBound, spread: float) -> Sums[Array]:
+def _for_rare_columns(expansion: Expansion, spread: float) -> Sums[Array]:
     """Return what the diagonal lacks for the shard with the most of each column.
 
     A sum has no maximum. The ratio of the sums of two high powers is near it. A last entry does the same for the
     weights: a shard that has more of all columns makes none of them rare.
     """
-    units = bound.columns.squares
+    units = expansion.columns.squares
 
     def powers(shard: int) -> Term:
-        found = bound.piece(shard)
-        squares = found.rows.matrix.pull_back(found.rows.weights[:, None], (2,))[0] * found.own(1.0 / units[:, None])
-        values = np.append(squares, found.rows.weights.sum())
+        found = expansion.piece(shard)
+        weights = expansion.curvatures(found).mean(axis=1, keepdims=True)
+        squares = found.rows.matrix.pull_back(weights, (2,))[0] * found.own(1.0 / units[:, None])
+        values = np.append(squares, weights.sum())
         cubes = values * values * values
         return found.term(np.column_stack([values, cubes, cubes * values]).reshape(-1), 3)
 
@@ -175,36 +172,44 @@ def _for_rare_columns(bound: QuadraticBound, spread: float) -> Sums[Array]:
     return np.asarray(units * totals[:-1] * (spread * (shares[:-1] - shares[-1]) - 1.0))
 
 
-def curvature_of_all(problem: Problem, matrix: FixedPreconditioner, bound: QuadraticBound) -> Sums[float]:
-    """Estimate the largest eigenvalue of P^-1 times the Hessian of F. It is at least 1."""
-    objective, found = problem.objective, 1.0
-    if not matrix.block.is_whole:
-        first = yield Sum("random gradient", bound.random_gradient, 0.5)
-        largest = largest_eigenvalue(bound.hessian_product, bound.l2, matrix.block.solve, first, WIDE_PRODUCTS)
-        found = max((yield from largest), found)
-    if objective.n_outputs <= 2:
-        return found
-
-    # The curvature of a softmax grows where two of many classes remain. So it is also measured after one step.
-    piece = partial(problem.piece, columns=matrix.columns)
-    solve = replace(matrix, columns=bound.columns).solve  # the rows are shifted
-    gradient = yield Sum("gradient", lambda shard: objective.gradient(np.zeros(objective.n_params), piece(shard).rows))
-    params = yield from agreed(-(1.0 / found) * solve(gradient))
-
-    def product(direction: Array, shard: int) -> Array:
-        return objective.hessian_product(params, piece(shard).rows, direction)
-
-    return max(found, (yield from largest_eigenvalue(product, 0.0, solve, gradient, WHOLE_PRODUCTS, work=1.5)))
+def _stalls(problem: Problem, matrix: FixedPreconditioner) -> Sums[bool]:
+    """Return whether some exact steps with P overshoot, or are still far from their end. Many rows are sampled."""
+    objective, columns = problem.objective, matrix.columns
+    penalty = objective.penalty.of_columns(columns.used, objective.n_outputs).l2
+    n_rows = max(TRIAL_ROWS_PER_PARAMETER * len(penalty), LEAST_TRIAL_ROWS)
+    fraction = n_rows / columns.n_rows if matrix.block.is_whole and 2 * n_rows < columns.n_rows else 1.0
+    point, losses = (yield from agreed(columns.point(matrix.constant))), list[float]()
+    for _ in range(TRIAL_STEPS):
+        total = yield from problem.gradient(point, columns, fraction)
+        gradient = total[:-1] + penalty * point
+        losses.append(float(total[-1] + 0.5 * point @ (penalty * point)))
+        step = matrix.solve_at_point(gradient) / matrix.curvature
+        is_near = gradient @ step <= STALLED * allowed_error(DEFAULT_TOLERANCE, losses[-1], losses[0])
+        overshoots = not losses[-1] <= min(losses)
+        point, is_near, overshoots = yield from agreed((point - step, bool(is_near), overshoots))
+        if is_near or overshoots:
+            return not is_near
+    return True
 
 
-def curvature_of_each_shard(matrix: FixedPreconditioner, bound: QuadraticBound) -> Sum:
+def _curvature_of_all(matrix: FixedPreconditioner, expansion: Expansion) -> Sums[float]:
+    """Return `FixedPreconditioner.curvature`."""
+    if matrix.block.is_whole:
+        return 1.0
+    first = yield Sum("random gradient", expansion.random_gradient, 0.5)
+    largest = largest_eigenvalue(expansion.hessian_product, expansion.penalty, matrix.block.solve, first, WIDE_PRODUCTS)
+    return max((yield from largest), 1.0)
+
+
+def curvature_of_each_shard(matrix: FixedPreconditioner, expansion: Expansion) -> Sum:
     """Return the sum for the same eigenvalue of each f_k, where F is their mean."""
-    n_shards, n_products = bound.problem.n_pieces, WHOLE_PRODUCTS if matrix.block.is_whole else WIDE_PRODUCTS
+    n_shards, n_products = expansion.problem.n_pieces, WHOLE_PRODUCTS if matrix.block.is_whole else WIDE_PRODUCTS
+    largest = partial(largest_eigenvalue, expansion.hessian_product, expansion.penalty, matrix.block.solve)
 
     def term(shard: int) -> Array:
-        values, first = np.zeros(n_shards), dense(bound.random_gradient(shard))
-        largest = partial(largest_eigenvalue, bound.hessian_product, bound.l2, matrix.block.solve, first, n_products)
-        values[shard] = computed_alone(Computation("shard", largest), lambda own: n_shards * dense(own(shard)))
+        values, first = np.zeros(n_shards), dense(expansion.random_gradient(shard))
+        computation = Computation("shard", partial(largest, first, n_products))
+        values[shard] = computed_alone(computation, lambda own: n_shards * dense(own(shard)))
         return values
 
     return Sum("curvatures of shards", term, n_products + 0.5)

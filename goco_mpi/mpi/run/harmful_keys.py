@@ -1,4 +1,4 @@
-"""Print a notice if ``data.standardize`` or a missing penalty harms a run. Only one rank looks."""
+"""Print a notice if ``data.standardize`` or the test rows harm a run. Only one rank looks."""
 
 import numpy as np
 
@@ -11,7 +11,7 @@ RARE_ROWS, MANY_RARE = 10, 0.01
 
 
 def notify_of_rows(config: RunConfig, rows: HeldRows) -> None:
-    """Print a notice if the model needs the test rows, or if its categories need a penalty."""
+    """Print a notice if the model needs the test rows."""
     objective, is_exact = rows.objective, config.method.kind == "lbfgs"
     assert objective is not None
     if config.data.test_fraction and not is_exact and config.path.weights_are_counts is not False:
@@ -21,9 +21,6 @@ def notify_of_rows(config: RunConfig, rows: HeldRows) -> None:
                 "if the weights are counts, the test rows take whole counts from the model. To fit them too, set "
                 "data.test_fraction = 0."
             )
-    may_take_penalty = not (config.chosen_penalty or config.model.standard_errors)
-    if rows.preparation.category_counts is not None and objective.is_regression and may_take_penalty:
-        notify("without a penalty, a rare category may get an extreme rate. Leave out model.l2, or raise it.")
 
 
 def notify_of_scaling(config: RunConfig, rows: HeldRows) -> None:

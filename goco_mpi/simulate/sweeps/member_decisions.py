@@ -6,10 +6,8 @@ from typing import Any
 from goco_mpi.config.compatibility import with_rates
 from goco_mpi.config.keys import value_of
 from goco_mpi.config.schema import RunConfig, replace
-from goco_mpi.data.decisions import Decisions, decide
+from goco_mpi.data.decisions import Decisions, decide, key_of
 from goco_mpi.record.resumed_experiment import with_recorded_decisions
-
-_OF_PENALTY = "model.l2 = "
 
 
 class MemberDecisions:
@@ -51,6 +49,6 @@ def _taken(given: RunConfig, found: RunConfig) -> dict[str, Any]:
 
 def for_all_members(notice: str) -> tuple[str, str]:
     """Return the topic of a member's notice, and its text for a sweep, which prints one notice on each topic."""
-    if notice.startswith(_OF_PENALTY):
-        return _OF_PENALTY, f"{notice} Members with another seed, model or data get their own."
+    if key_of(notice) == "model.l2":
+        return "model.l2", f"{notice} Members with another seed, model or data get their own."
     return notice, notice

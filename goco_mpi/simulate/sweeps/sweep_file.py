@@ -28,6 +28,7 @@ from pathlib import Path
 from typing import Any
 
 from goco_mpi.config.data_source import check_source
+from goco_mpi.config.gossip_defaults import SCALING
 from goco_mpi.config.own_model_keys import with_checksum
 from goco_mpi.config.reading import (
     change_keys,
@@ -283,17 +284,24 @@ def _member(
         change_keys(raw, changed)
         resolve_paths(raw, sweep.file.parent)
         if rules is not None:
-            raw = member_tables(raw, rules)
-        config = parse_config(raw)
+            raw = member_tables(raw, rules, options_class(raw).__struct_fields__)
+        config = _with_same_objective(parse_config(raw))
         if not config.model.is_own:
             check_source(config.data.source)
         named = flat(given_experiment(raw, config.method.kind)).keys()
         if sweep.scaling:
             change_keys(raw, scaled(config, sweep.scaling, workers, is_simulated=sweep.mode == "time"))
-            config = parse_config(raw)
+            config = _with_same_objective(parse_config(raw))
         config = with_checksum(config)
     except InputError as error:
         lacks_source = config is not None and not (config.model.is_own or config.data.source)
         return Member(variant, settings, workers, None, str(error), "", lacks_source)
     identity = identity_of(config, named, workers, sweep.mode, sweep.scaling)
     return Member(variant, settings, workers, config, "", identity, notices=tuple(notices_of_given(raw)))
+
+
+def _with_same_objective(config: RunConfig) -> RunConfig:
+    """Return an experiment without the scaling that only its method asks for. That would change its penalty."""
+    if SCALING not in config.decided:
+        return config
+    return config.with_keys({SCALING: False, "decided": tuple(key for key in config.decided if key != SCALING)})

@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable, Collection
 from dataclasses import replace
+from typing import Any
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.methods.preconditioned import Preconditioned
@@ -64,6 +65,7 @@ class PreconditionerSetUp(Observer):
         self._schedule = StepSchedule(1.0)
         self._error: InputError | None = None
         self._counting: RankRounds | None = None
+        self._has_followed = False
 
     def step_size(self, round_: int) -> float:
         """Return the learning rate of a round."""
@@ -89,14 +91,24 @@ class PreconditionerSetUp(Observer):
             self._error = error
             rank.cancel(None)
         else:
-            if self._is_new:
+            has_followed = self.method.matrix.followed is not None
+            if self._is_new or (has_followed and not self._has_followed):  # its steps are too long for other parameters
                 rank.restart()
+            self._has_followed = has_followed
         finally:
             self._driver.stop_answering()
         rank.set_up_s = time.perf_counter() - began_s
         self._all_have_result = self._driver.transport.barrier()
         self._counting = None if rank.set_up_bytes else rank
         self._count()
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return whether the rounds have begun at `FixedPreconditioner.followed`."""
+        return {"has_followed": self._has_followed}
+
+    def load_state_dict(self, state: dict[str, Any]) -> None:
+        """Restore what `state_dict` returned."""
+        self._has_followed = state.get("has_followed", False)
 
     def _count(self) -> None:
         if self._counting is not None:

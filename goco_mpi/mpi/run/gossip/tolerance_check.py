@@ -11,7 +11,7 @@ from goco_mpi.config.layout import Layout
 from goco_mpi.core.attendance import LONG_GAP, MIN_GAP
 from goco_mpi.core.completion_rates import SILENT_ROUNDS
 from goco_mpi.core.methods import WorkerContext
-from goco_mpi.core.methods.preconditioned import safe_step
+from goco_mpi.core.methods.preconditioned import Preconditioned, safe_step
 from goco_mpi.linear.problem import Problem
 from goco_mpi.linear.remaining_error import LossChecks
 from goco_mpi.mpi.membership.mailbox import Mailbox
@@ -40,7 +40,7 @@ class ToleranceCheck(Observer):
     """
 
     def __init__(self, session: Session, comm: MPI.Intracomm, layout: Layout, tolerance: float, start: Array) -> None:
-        self._link, self._options, self._start = NewestMessages(session, comm), layout.config.method, start
+        self._link, self._start = NewestMessages(session, comm), start
         self._checks = LossChecks(tolerance)
         self._needs_safe_step = layout.checks_gradient(len(start))
         self._first_losses: dict[int, float] = {}
@@ -56,8 +56,8 @@ class ToleranceCheck(Observer):
     def _losses(self, rank: RankRounds, params: Array) -> Array:
         context, start, first = rank.context, self._start, self._first_losses
         if unknown := [shard for shard in context.shards if shard not in first]:
-            if self._options.preconditioned:  # a regression begins at its best constant
-                start = rank.worker.method.start(start, context).params
+            if isinstance(method := rank.worker.method, Preconditioned):
+                start = method.matrix.constant
             first |= {shard: _loss(context, shard, start) for shard in unknown}
         rows = np.zeros((len(context.shards), 3 + len(params) * (self._checks.safe_step is not None)))
         for row, shard in zip(rows, context.shards, strict=True):

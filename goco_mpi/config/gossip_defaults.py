@@ -1,0 +1,53 @@
+"""The keys with which a method converges on a built-in model, if the experiment gives no learning rate."""
+
+from typing import Any
+
+from goco_mpi.config.data_source import SYNTHETIC
+from goco_mpi.core.methods import is_outside_method, method_class
+from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE
+
+SCALING = "data.standardize"
+KEYS_OF_METHOD = ("method.preconditioned", "method.average", "method.tolerance")
+CONVERGING_KEYS = (*KEYS_OF_METHOD, SCALING)
+"""The keys that may be filled in. Their own defaults are those of the plain method."""
+
+
+def with_converging_keys(tables: dict[str, Any], kind: str) -> dict[str, Any]:
+    """Return the tables of an experiment with these keys, which ``decided`` then lists.
+
+    Examples
+    --------
+    >>> with_converging_keys({"data": {"source": "t.csv"}}, "goco")["method"]
+    {'preconditioned': True, 'average': True, 'tolerance': 0.03}
+    >>> with_converging_keys({"data": {"source": "t.csv"}, "method": {"learning_rate": 0.1}}, "goco")["method"]
+    {'learning_rate': 0.1}
+    """
+    data, options, stop = (tables.get(name, {}) for name in ("data", "method", "stop"))
+    has_rows = isinstance(data, dict) and isinstance(data.get("source"), str)  # a model of the user has none
+    is_plain = options.get("learning_rate") is not None or "preconditioned" in options or stop.get("gradient_norm")
+    if is_plain or not (has_rows and data["source"]) or is_outside_method(kind):
+        return tables
+    found = {**tables, "data": dict(data), "method": dict(options)}
+    decided = list(tables.get("decided", ()))
+    for key, value in _converging_keys(kind, ends_at_loss=stop.get("target_loss") is not None).items():
+        table, _, name = key.partition(".")
+        if name not in found[table] and not (key == SCALING and data["source"] in SYNTHETIC):
+            found[table][name] = value
+            decided.append(key)
+    return found | {"decided": sorted(decided)}
+
+
+def _converging_keys(kind: str, ends_at_loss: bool) -> dict[str, Any]:
+    method = method_class(kind)
+    if method.has_standby_holders:
+        return {}
+    if "preconditioned" not in method.options.__struct_fields__:
+        return {SCALING: True}
+    found: dict[str, Any] = {"method.preconditioned": True}
+    if not (ends_at_loss or method.reaches_optimum):
+        found["method.average"] = True
+    if not ends_at_loss:
+        found["method.tolerance"] = DEFAULT_TOLERANCE
+    if "compression" in method.options.__struct_fields__:  # messages are compressed in the units of the features
+        found[SCALING] = True
+    return found
