@@ -5,7 +5,7 @@ from typing import Any
 
 from goco_mpi.upgrade.experiments import is_of_earlier_release
 
-STEP_RULES = {"table_tiles": True, "long_table_tiles": True, "solver": 6, "stated_rates": 6}
+STEP_RULES = {"table_tiles": True, "long_table_tiles": True, "solver": 6, "stated_rates": 5}
 """Recorded with each run. ``solver`` rises when the solver takes other steps or rounds differently, and
 ``stated_rates`` when late ranks are treated differently. The first two say how the sums over tables are rounded."""
 
@@ -18,7 +18,9 @@ def replay_refusal(environment: Mapping[str, Any], experiment: Mapping[str, Any]
     >>> replay_refusal({"goco_mpi": "0.5.0", **STEP_RULES, "solver": 5}, {})
     'is from goco 0.5.0. Replay it with that version. Reports and predictions work.'
     """
-    has_old_defaults = is_of_earlier_release(experiment) and experiment.get("edition", 1) < 4
+    method = experiment.get("method", {})
+    has_other_steps = method.get("preconditioned") or method.get("kind") == "push_pull"
+    has_old_defaults = is_of_earlier_release(experiment) and (has_other_steps or experiment.get("edition", 1) < 4)
     if all(environment.get(name) == version for name, version in STEP_RULES.items()) and not has_old_defaults:
         return None
     return f"is from goco {environment.get('goco_mpi')}. Replay it with that version. Reports and predictions work."
