@@ -55,7 +55,8 @@ if __name__ == "__main__":
         "data": {"source": "breast_cancer", "shards": 8, "standardize": True},
         "model": {"kind": "logistic", "l2": 1e-2},
         "topology": {"kind": "ring"},
-        "method": {"late_gradients": "wait"},  # otherwise a rank that starts late may miss all of so short a run
+        # Without waiting, a rank that starts late may miss all of so short a run.
+        "method": {"preconditioned": False, "late_gradients": "wait"},
     }
     # One rank is enough, as each knows the loss of all.
     observers = [LossToSocket(sys.argv[1], int(sys.argv[2]))] if MPI.COMM_WORLD.rank == 0 else []

@@ -15,6 +15,7 @@ config = {
     "data": {"source": "breast_cancer", "shards": 8, "partition": "by_label", "standardize": True},
     "model": {"kind": "logistic", "l2": 1e-2},
     "topology": {"kind": "ring"},
+    "method": {"preconditioned": False},  # the plain method begins at 0, and has no tolerance that ends it
     "inject": {"kind": "slow", "ranks": [0], "factor": 10.0, "work_s": 1e-3},
 }
 

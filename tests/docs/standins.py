@@ -10,6 +10,7 @@ import os
 import re
 import subprocess
 import sys
+import tomllib
 from collections.abc import Callable
 from importlib.util import find_spec
 from pathlib import Path
@@ -37,8 +38,20 @@ def replace(words: list[str]) -> None:
     os.execvp(words[0], words)
 
 
+def without_deadlines(words: list[str]) -> list[str]:
+    """Return a command whose run of GOCO waits for all ranks. On a busy machine, it could else fail with a bias."""
+    if words[0] != "run" or not Path(words[1]).is_file() or "method.late_gradients=wait" in words:
+        return words
+    method = tomllib.loads(Path(words[1]).read_text()).get("method", {})
+    kinds = [method.get("kind", "goco" if "learning_rate" in method else None)]
+    kinds += [word.partition("=")[2] for word in words if word.startswith("method.kind=")]
+    deadlines = [f"--set=method.{name}_deadline_s=inf" for name in ("gradient", "message")]
+    return words + deadlines if kinds[-1] == "goco" else words
+
+
 def goco(words: list[str]) -> None:
     """Run goco."""
+    words = without_deadlines(words)
     words = smaller(words, 8 if words[0] == "simulate" else LARGEST, "--ranks")
     words = [re.sub(r"(?<=^data.synthetic.n_samples=)\d+$", "800", fewer_rounds(word)) for word in words]
     replace([sys.executable, "-m", "goco_mpi", *words])

@@ -46,6 +46,7 @@ n_features = 4
 [model]
 kind = "least_squares"
 [method]
+kind = "goco"
 rates = "stated"
 learning_rate_scale = 0.5
 [record]

@@ -94,8 +94,9 @@ def test_a_stored_run_predicts_and_scores_the_same(
 @for_each("run", lambda release: release.runs)
 def test_a_stored_run_is_reported_and_replayed_or_refused(release: Release, run: str) -> None:
     assert re.split("[_-]", run)[0] in goco("report", run)
-    has_defaults_of_today = json.loads(release.contents[f"{run}/run.json"])["config"].get("edition") == 4
-    assert check_replay(run) == has_defaults_of_today
+    config = json.loads(release.contents[f"{run}/run.json"])["config"]
+    has_other_steps = config["method"].get("preconditioned") or config["method"]["kind"] == "push_pull"
+    assert check_replay(run) == (config.get("edition") == 4 and not has_other_steps)
 
 
 @of_all_releases
