@@ -22,6 +22,8 @@ def copy(directory: Path, python: str = sys.executable) -> Path:
     """Return a copy of ``jobscripts/`` in which jobs use this interpreter's environment and this repository's goco."""
     place = directory / "jobscripts"
     shutil.copytree(REPOSITORY / "jobscripts", place)
+    for name in ("train", "resume_chain"):  # on a busy machine their runs would be biased, and their jobs would fail
+        change(place / "experiments" / f"{name}.toml", ("[method]\n", '[method]\nlate_gradients = "wait"\n'))
     programs = directory / "bin"
     programs.mkdir()
     goco = programs / "goco"

@@ -35,6 +35,8 @@ n_features = 40
 kind = "least_squares"
 [topology]
 kind = "ring"
+[method]
+preconditioned = false
 [inject]
 kind = "slow"
 ranks = [1]

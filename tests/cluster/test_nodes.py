@@ -32,6 +32,8 @@ kind = "logistic"
 l2 = 0.1
 [topology]
 kind = "complete"
+[method]
+preconditioned = false
 [inject]
 kind = "delays"
 work_s = 0.01

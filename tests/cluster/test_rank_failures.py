@@ -44,6 +44,7 @@ refit = false
 replication = 4
 [method]
 kind = "push_pull"
+preconditioned = false
 [inject]
 kind = "delays"
 work_s = 0.002
@@ -403,7 +404,11 @@ os.write(1, f"{json.dumps(facts)}\\n".encode())
 @pytest.mark.variants(1)
 @pytest.mark.parametrize(
     ("method", "has_directory"),
-    [({"kind": "lbfgs"}, False), ({"kind": "lbfgs"}, True), ({"kind": "goco", "late_gradients": "wait"}, False)],
+    [
+        ({"kind": "lbfgs"}, False),
+        ({"kind": "lbfgs"}, True),
+        ({"late_gradients": "wait", "preconditioned": False}, False),
+    ],
     ids=["lbfgs", "directory", "goco"],
 )
 def test_a_complete_result_outlasts_the_holders_of_a_shard(fault_tolerant_python, tmp_path, method, has_directory):
@@ -525,7 +530,7 @@ def fail_at(here):
 fail_at("start")
 if place == "run":
     experiment = {"rounds": 10**9, "data": {"source": "diabetes"}, "model": {"search": False}}
-    train(experiment | {"method": {"kind": "goco"}}, callback=lambda *_: fail_at("run"))
+    train(experiment | {"method": {"preconditioned": False}}, callback=lambda *_: fail_at("run"))
 if place == "loop":
     with partial_mean(np.zeros(1)) as means:
         while True:
@@ -639,7 +644,7 @@ if others != "killed":
         if world.rank and next(calls) == 0:  # a woken rank may make more rounds before it learns of its exclusion
             os.kill(os.getpid(), signal.SIGSTOP)
 
-    experiment = {"rounds": 50, "method": {"kind": "goco"}, "placement": {"replication": 2}}
+    experiment = {"rounds": 50, "method": {"preconditioned": False}, "placement": {"replication": 2}}
     experiment |= {"data": {"source": "digits"}, "model": {"kind": "softmax", "search": False}}
     train(experiment | {"stop": {"shutdown_s": 2.0}}, callback=freeze)
 if others in ("waking", "woken"):
@@ -718,8 +723,8 @@ def fail(*_):
     if number := {"1": signal.SIGKILL, "3": signal.SIGSTOP}.get(os.environ["PMIX_RANK"]):
         os.kill(os.getpid(), number)
 
-experiment = {"rounds": 50, "method": {"kind": "goco"}, "placement": {"replication": 3}, "stop": {"shutdown_s": 3.0}}
-experiment |= {"data": {"source": "digits"}, "model": {"kind": "softmax", "search": False}}
+experiment = {"rounds": 50, "method": {"preconditioned": False}, "placement": {"replication": 3}}
+experiment |= {"data": {"source": "digits"}, "model": {"kind": "softmax", "search": False}, "stop": {"shutdown_s": 3.0}}
 os.write(1, f"{train(experiment, callback=fail).fun}\\n".encode())
 """
 

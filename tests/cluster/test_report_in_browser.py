@@ -26,6 +26,7 @@ scaled_penalty = false
 refit = false
 [method]
 kind = "goco"
+preconditioned = false
 [placement]
 replication = 2
 [inject]

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.cluster
 
 ENDLESS = """\
 rounds = 1000000
-method.kind = "goco"
+method = {kind = "goco", preconditioned = false, late_gradients = "wait"}
 data.source = "breast_cancer"
 model.search = false
 inject = {kind = "delays", work_s = 0.02}

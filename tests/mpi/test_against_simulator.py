@@ -39,7 +39,7 @@ def experiment(n_workers: int, **tables: Any) -> dict:
         "placement": {"replication": min(2, n_workers)},
         "inject": {"kind": "bernoulli", "probability": 0.3, "message_loss": 0.25},
         "record": {"every": 5},
-        "method": {"gradient_deadline_s": INF, "message_deadline_s": INF},
+        "method": {"gradient_deadline_s": INF, "message_deadline_s": INF, "preconditioned": False},
     }
     return changed(raw, **tables)
 

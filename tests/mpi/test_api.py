@@ -32,6 +32,7 @@ EXPERIMENT: dict[str, Any] = {
     "data": {"source": "breast_cancer", "shards": 8, "standardize": True},
     "model": {"kind": "logistic", "l2": 1e-2},
     "topology": {"kind": "ring"},
+    "method": {"preconditioned": False},
     "record": {"every": 10},
 }
 
@@ -67,7 +68,7 @@ def test_the_package_exports_the_public_names() -> None:
 
 @pytest.mark.mpi(min_size=1)
 def test_train_gives_every_rank_the_same_result() -> None:
-    result = train({**EXPERIMENT, "method": {"kind": "goco", "message_deadline_s": INF}}, comm=MPI.COMM_WORLD)
+    result = train({**EXPERIMENT, "method": {"preconditioned": False, "message_deadline_s": INF}}, comm=MPI.COMM_WORLD)
     on_all = MPI.COMM_WORLD.allgather((result.x.tobytes(), result.fun, result.message, result.nit, len(result.ranks)))
     assert len(set(on_all)) == 1
     assert result.success
@@ -311,7 +312,7 @@ def test_train_resumes_from_its_checkpoint() -> None:
     experiment = {
         **EXPERIMENT,
         "checkpoint": {"every": 10},
-        "method": {"gradient_deadline_s": INF, "message_deadline_s": INF},
+        "method": {"gradient_deadline_s": INF, "message_deadline_s": INF, "preconditioned": False},
     }
     with Session() as session, common_directory(session) as directory:
         out = directory / "run"
@@ -423,7 +424,7 @@ def test_checkpoints_store_the_state_of_observers() -> None:
     experiment = {
         **EXPERIMENT,
         "checkpoint": {"every": 10},
-        "method": {"gradient_deadline_s": INF, "message_deadline_s": INF},
+        "method": {"gradient_deadline_s": INF, "message_deadline_s": INF, "preconditioned": False},
     }
     with Session() as session, common_directory(session) as directory:
         for rounds in (30, 50):

@@ -45,6 +45,8 @@ def folder(tmp_path, monkeypatch):
 def gossip(folder, kind, **options):
     if kind not in ("chebyshev", "allreduce"):
         options = {"learning_rate": 0.2, "gradient_deadline_s": np.inf, **options}
+    if kind == "chebyshev":
+        options["preconditioned"] = False
     if kind not in ("exact_diffusion", "chebyshev", "allreduce"):
         options["message_deadline_s"] = 0.2
     data = {"source": str(folder / "rows.npz"), "test_fraction": 0.0}
@@ -209,7 +211,7 @@ def test_a_stop_during_a_freeze_saves_the_last_round(folder, stopping):
 
 @pytest.mark.parametrize("kind", ["lbfgs", "goco"])
 def test_only_a_converged_provisional_result_is_final(folder, kind):
-    tables = {**SUMS, "method": {"kind": kind}, "rounds": 100}
+    tables = {**SUMS, "method": {"kind": kind} | ({"preconditioned": False} if kind == "goco" else {}), "rounds": 100}
     train(tables, out=folder / "run")
     if WORLD.rank == 0:
         run = read_run(folder / "run").run

@@ -314,7 +314,7 @@ def test_neighbours_do_not_wait_for_a_slow_rank(session: Session) -> None:
             "topology": {"kind": "star"},
             "placement": {"replication": 2},
             "inject": {"kind": "slow", "ranks": [0], "factor": 1e5, "work_s": 1e-3},
-            "method": {"gradient_deadline_s": INF, "message_deadline_s": 0.05},
+            "method": {"gradient_deadline_s": INF, "message_deadline_s": 0.05, "preconditioned": False},
         }
     )
     layout = lay_out(config, session.size)

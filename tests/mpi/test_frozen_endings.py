@@ -13,7 +13,7 @@ from frozen_jobs import HOST, LIMIT_S, Job
 import goco_mpi
 from goco_mpi.cli.main import main
 
-ENDLESS = 'rounds = 10_000_000\nmethod = {kind = "%s"}\nrecord = {every = 100_000}'
+ENDLESS = "rounds = 10_000_000\nmethod = {%s}\nrecord = {every = 100_000}"
 
 
 @pytest.fixture
@@ -199,7 +199,7 @@ def test_a_shard_without_a_holder_leaves_a_checkpoint_and_no_success(start, kind
 @pytest.mark.variants(1)
 @pytest.mark.parametrize("reason", ["signal", "stop_file", "time_limit_s"])
 def test_a_request_stops_a_run_beside_a_frozen_rank(start, reason):
-    keys = ENDLESS % "goco" + "\nstop = {time_limit_s = 2}" * (reason == "time_limit_s")
+    keys = ENDLESS % "preconditioned = false" + "\nstop = {time_limit_s = 2}" * (reason == "time_limit_s")
     with start("lbfgs", 0, "early", n_ranks=3, keys=keys) as job:
         job.wait_until(lambda: job.frozen)
         job.signal(signal.SIGTERM, job.ranks if reason == "signal" else ())
@@ -212,7 +212,7 @@ def test_a_request_stops_a_run_beside_a_frozen_rank(start, reason):
 
 @pytest.mark.medium
 def test_a_method_that_needs_all_ranks_names_the_frozen_one(start):
-    job = start("lbfgs", 1, "early", n_ranks=3, keys=ENDLESS % "allreduce")
+    job = start("lbfgs", 1, "early", n_ranks=3, keys=ENDLESS % 'kind = "allreduce"')
     assert job.wait() == 1
     assert end_file(job) == ["1", f"1 {HOST}"]
 

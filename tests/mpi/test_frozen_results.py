@@ -84,6 +84,7 @@ def test_everything_of_a_run_leaves_a_frozen_rank_out(kind, frozen, until, tmp_p
 def test_a_warm_start_from_a_checkpoint_leaves_it_out(tmp_path):
     folder, wait = WORLD.bcast(tmp_path), standing_still(1, 40)
     method = {"kind": "goco", "gradient_deadline_s": np.inf, "message_deadline_s": 0.2, "tolerance": 1e-9}
+    method["preconditioned"] = False
     tables = plain(
         {"data": {"source": "diabetes", "standardize": True}, "model": {"kind": "least_squares"}, "rounds": 41}
     )
@@ -100,6 +101,7 @@ def test_the_check_of_the_tolerance_leaves_it_out(session, monkeypatch):
     check = ToleranceCheck(session, session.comm.plain.Dup(), layout, 0.1, np.zeros(2))
     rank = SimpleNamespace(
         round=100,
+        worker=SimpleNamespace(method=None),
         result=np.full(2, 0.0 if is_frozen else 5.0),
         attendance=Attendance(2 if is_frozen else 100),
         context=SimpleNamespace(
@@ -147,7 +149,9 @@ def test_the_tolerance_ends_a_run_beside_a_frozen_rank(kind, frozen, since, tmp_
         "data": {"source": "diabetes", "standardize": True, "test_fraction": 0.0},
         "model": {"kind": "least_squares", "l2": 1.0},
         "placement": {"replication": 2},
-        "method": method if kind == "goco_exact" else {**method, "gradient_deadline_s": np.inf},
+        "method": method
+        if kind == "goco_exact"
+        else {**method, "gradient_deadline_s": np.inf, "preconditioned": False},
     }
     result = train(tables, observers=[FrozenToTheEnd(frozen, since, WORLD.bcast(tmp_path))])
     model = Ridge(len(targets)).fit(scale(features), targets)

@@ -27,8 +27,9 @@ SHARDS = [np.array([float(k)]) for k in range(8)]
 @pytest.mark.parametrize("kind", ["goco", "lbfgs"])
 def test_a_run_with_freezes_ends_resumes_and_replays(session, tmp_path, kind):
     out, seen = session.comm.bcast(tmp_path / "run"), []
-    tables = plain({"data": {"source": "breast_cancer", "standardize": True}, "model": {"kind": "logistic"}})
-    tables |= {"method": {"kind": kind}, "inject": {"freezes": [[0, 1, 12], [1, 14]]}, "checkpoint": {"every": 4}}
+    data = {"source": "breast_cancer", "standardize": True}
+    tables = plain({"data": data, "model": {"kind": "logistic"}, "method": {"kind": kind}})
+    tables |= {"inject": {"freezes": [[0, 1, 12], [1, 14]]}, "checkpoint": {"every": 4}}
     for rounds in (8, 20):
         train({**tables, "rounds": rounds}, out=out, resume=True, callback=lambda round_, x: seen.append(round_))
         assert replay(read_run(out)).differences.max() < 1e-6

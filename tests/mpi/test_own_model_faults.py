@@ -28,7 +28,7 @@ FAULTS = {
 
 @pytest.fixture
 def run(tmp_path, mpiexec):
-    def on_ranks(*keys, n_ranks=4, code=0):
+    def on_ranks(*keys, n_ranks=4, code=own_models.WITH_RESULT):
         words = "run", "e.toml", "--out", "out", "--resume", *settings(*KEYS, *keys)
         printed = goco(
             tmp_path, *words, launcher=[*mpiexec, "-n", str(n_ranks), *SHORT_TIMEOUTS], code=code, GOCO_SHUTDOWN_S=""
@@ -63,7 +63,7 @@ def saved_round(directory):
 def test_a_fault_at_a_seeded_moment_leaves_a_model_or_a_checkpoint(tmp_path, run, seed, fault):
     rank, n_calls = np.random.default_rng([seed, len(fault)]).integers([0, 1], [4, 300])
     write(tmp_path, f"RANK == {rank} and self.n_calls >= {n_calls}", FAULTS[fault])
-    printed = run(code=tuple(range(-64, 256)) if fault == "killed" else 0)
+    printed = run(code=tuple(range(-64, 256)) if fault == "killed" else own_models.WITH_RESULT)
     if fault != "killed":
         assert [one["rank"] for one in result_in(tmp_path)["absent_ranks"]] == [rank], printed
         return

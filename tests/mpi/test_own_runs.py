@@ -16,10 +16,9 @@ DROPOUT = "model.arguments.dropout=0.2"
 
 @pytest.fixture
 def run(tmp_path, mpiexec):
-    def on_ranks(*words, n_ranks=3, **options):
-        return goco(
-            tmp_path, "run", "e.toml", "--out", "out", *words, launcher=[*mpiexec, "-n", str(n_ranks)], **options
-        )
+    def on_ranks(*words, n_ranks=3, code=own_models.WITH_RESULT, **variables):
+        launcher = [*mpiexec, "-n", str(n_ranks)]
+        return goco(tmp_path, "run", "e.toml", "--out", "out", *words, launcher=launcher, code=code, **variables)
 
     return on_ranks
 
@@ -45,7 +44,7 @@ def test_run_with_dropout_resumes_and_replays(tmp_path, run, kind):
 def test_waiting_run_equals_its_simulation(tmp_path, run):
     own_models.write(tmp_path)
     keys = settings(DROPOUT, "method.late_gradients=wait")
-    run(*keys)
+    run(*keys, code=0)
     goco(tmp_path, "simulate", "e.toml", "--ranks", 3, "--out", "simulated", *keys)
     real, simulated = (read_run(tmp_path / name).history for name in ("out", "simulated"))
     for name in ("loss", "test_score"):
@@ -128,7 +127,7 @@ def test_run_ends_with_its_model_beside_a_frozen_rank(tmp_path, run, rank, where
 @pytest.mark.medium
 def test_readers_of_a_run_execute_nothing_that_it_names(tmp_path, run):
     own_models.write(tmp_path, replaced=("RANK =", "open('executed', 'w').close()\nRANK ="))
-    run("--set=record.timeline=true")
+    run(*settings("record.timeline=true", "method.late_gradients=wait"), code=0)
     (tmp_path / "executed").unlink()
     report = goco(tmp_path, "report", "out") + goco(tmp_path, "report", "out", "--html", "page.html")
     report += (tmp_path / "page.html").read_text()

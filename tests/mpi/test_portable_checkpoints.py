@@ -28,8 +28,8 @@ METHODS = {
     "push_pull": {"kind": "push_pull", **WAITING},
     "push_sum": {"kind": "push_sum", **WAITING},
     "choco": {"kind": "choco", **WAITING},
-    "exact_diffusion": {"kind": "exact_diffusion"},
-    "chebyshev": {"kind": "chebyshev"},
+    "exact_diffusion": {"kind": "exact_diffusion", "preconditioned": False},
+    "chebyshev": {"kind": "chebyshev", "preconditioned": False},
     "allreduce": {"kind": "allreduce"},
 }
 MODELS = {

@@ -199,6 +199,7 @@ def test_a_run_with_the_thread_ends_in_the_same_parameters(session: Session, lat
                 "gradient_deadline_s": "inf",
                 "message_deadline_s": "inf",
                 "progress_thread": progress_thread,
+                "preconditioned": False,
             },
             "inject": {"kind": "bernoulli", "probability": 0.3, "message_loss": 0.2, "work_s": 2e-3},
             "record": {"every": 10},

@@ -46,7 +46,7 @@ def experiment(size: int, **tables: Any) -> RunConfig:
         "placement": {"replication": min(2, size)},
         "inject": {"kind": "delays", "work_s": 5e-4},
         "record": {"every": 20},
-        "method": {"decay_rounds": 100.0},
+        "method": {"decay_rounds": 100.0, "preconditioned": False},
     }
     return parse_config(changed(raw, **tables))
 

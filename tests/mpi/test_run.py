@@ -53,6 +53,7 @@ def experiment(size: int, **tables: Any) -> dict[str, Any]:
         "model": {"kind": "logistic", "l2": 1e-2},
         "topology": {"kind": "ring"},
         "placement": {"replication": min(2, size)},
+        "method": {"preconditioned": False},
         "record": {"every": 7},
     }
     return changed(raw, **tables)

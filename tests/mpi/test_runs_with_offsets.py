@@ -43,7 +43,7 @@ def test_gossip_with_exposures_resumes_and_replays(session):
         experiment = {
             "data": {"source": str(path), **KEYS, "standardize": True},
             "model": POISSON,
-            "method": {"kind": "goco", "gradient_deadline_s": np.inf, "message_deadline_s": np.inf},
+            "method": {"preconditioned": False, "gradient_deadline_s": np.inf, "message_deadline_s": np.inf},
             "checkpoint": {"every": 5},
         }
         for rounds in (12, 24):

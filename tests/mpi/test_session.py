@@ -25,6 +25,7 @@ SMALL = {
     "model": {"kind": "least_squares"},
     "topology": {"kind": "ring"},
     "placement": {"replication": 1},
+    "method": {"preconditioned": False},
     "record": {"every": 5},
 }
 

@@ -19,7 +19,7 @@ def test_a_resumed_run_names_its_slow_rank_0(method, tmp_path, monkeypatch):
     tables = {
         "data": {"source": "digits", "shards": world.size},
         "model": {"kind": "softmax", "search": False, "refit": False},
-        "method": {"kind": method},
+        "method": {"kind": method} | ({"preconditioned": False} if method == "goco" else {}),
         "placement": {"replication": 2},
         "checkpoint": {"every": 4},
         "inject": {"kind": "slow", "ranks": [0], "factor": 1e4, "work_s": 0.002},

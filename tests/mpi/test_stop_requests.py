@@ -75,6 +75,8 @@ kind = "least_squares"
 kind = "ring"
 [placement]
 replication = 1
+[method]
+preconditioned = false
 [inject]
 kind = "delays"
 work_s = 3e-3

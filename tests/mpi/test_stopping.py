@@ -241,7 +241,7 @@ def experiment(size: int, **tables: Any) -> dict[str, Any]:
         "placement": {"replication": min(2, size)},
         "inject": {"kind": "bernoulli", "probability": 0.1},
         "record": {"every": 50},
-        "method": {"gradient_deadline_s": INF, "message_deadline_s": INF},
+        "method": {"gradient_deadline_s": INF, "message_deadline_s": INF, "preconditioned": False},
     }
     return changed(raw, **tables)
 

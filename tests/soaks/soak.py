@@ -184,6 +184,7 @@ def _draw_tables(rng: np.random.Generator, n_ranks: int) -> Tables:
             "gradient_deadline_s": seconds(learned=5, zero=1, short=2, inf=2),
             "message_deadline_s": seconds(learned=5, zero=2, short=2, inf=1),
             "tolerance": between(1e-7, 0.3) if rng.random() < 0.4 else None,
+            "preconditioned": False,
             "average": bool(rng.random() < 0.3),
             "progress_thread": bool(rng.random() < 0.25),
         },

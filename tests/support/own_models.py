@@ -51,6 +51,8 @@ record.every = 10
 """
 IN_BUILD, IN_GRADIENT = "    return model\n", "        self.n_calls += 1\n"
 LIMIT_S = 120
+WITH_RESULT = 0, 4
+"""The exit codes of a run whose ranks do not wait for each other. On a busy machine it may be biased."""
 
 
 def table():

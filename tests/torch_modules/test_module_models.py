@@ -8,8 +8,8 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from own_models import WITH_RESULT, settings
 from own_models import goco as command
-from own_models import settings
 
 torch = pytest.importorskip("torch")
 
@@ -78,7 +78,7 @@ def user(tmp_path):
 
 
 def accuracy_of_run(user, out):
-    module = goco.load_run(user["network"](), out)
+    module = goco.load_run(user["network"](), out, allow_failed=True)
     return accuracy_score(user["labels"][user["is_test"]], module(user["images"][user["is_test"]]).argmax(dim=1))
 
 
@@ -284,22 +284,22 @@ def test_nan_in_a_test_row_gives_no_accuracy():
 @pytest.mark.medium
 def test_run_with_dropout_and_batchnorm_resumes_replays_and_loads(tmp_path, user, mpiexec):
     run, launcher = ("run", "e.toml", "--out", "out"), [*mpiexec, "-n", "3"]
-    command(tmp_path, *run, "--set=rounds=100", launcher=launcher)
-    assert "continues from round" in command(tmp_path, *run, "--resume", launcher=launcher)
+    command(tmp_path, *run, "--set=rounds=100", launcher=launcher, code=WITH_RESULT)
+    assert "continues from round" in command(tmp_path, *run, "--resume", launcher=launcher, code=WITH_RESULT)
     assert "within 1e-12" in command(tmp_path, "replay", "out", "--model", "net.py:build", OMP_NUM_THREADS="2")
     score = json.loads((tmp_path / "out/run.json").read_text())["result"]["test_score"]
     assert accuracy_of_run(user, tmp_path / "out") == pytest.approx(score, abs=0.003)
     assert score > 0.9
     before = copy.deepcopy(other := user["network"](True))
     with pytest.raises(InputError, match=r"has the shape \(8,\) for '1.weight'. Got no entry"):
-        goco.load_run(other, tmp_path / "out")
+        goco.load_run(other, tmp_path / "out", allow_failed=True)
     assert torch.equal(other[0].weight, before[0].weight)
 
 
 @pytest.mark.medium
 def test_run_with_batchnorm_ends_beside_a_frozen_rank(tmp_path, user, mpiexec):
     words = "run", "e.toml", "--out", "out", *settings("model.arguments.frozen_rank=0")
-    printed = command(tmp_path, *words, launcher=[*mpiexec, "-n", "4"], GOCO_SHUTDOWN_S="8")
+    printed = command(tmp_path, *words, launcher=[*mpiexec, "-n", "4"], code=WITH_RESULT, GOCO_SHUTDOWN_S="8")
     result = json.loads((tmp_path / "out/run.json").read_text())["result"]
     assert [one["rank"] for one in result["absent_ranks"]] == [0], printed
     assert accuracy_of_run(user, tmp_path / "out") == pytest.approx(result["test_score"], abs=0.003)
