@@ -29,8 +29,8 @@ QUIET_S = 4.0
 ROUNDING = 1e-15
 EXPERIMENT = Path(__file__).with_name("faults.toml")
 METHODS = {
-    "push_pull": ["method.kind=push_pull", "method.learning_rate_scale=0.5"],
-    "goco": ["method.kind=goco"],
+    "push_pull": ["method.kind=push_pull", "method.preconditioned=false", "method.learning_rate_scale=0.5"],
+    "goco": ["method.kind=goco", "method.preconditioned=false"],
     "allreduce": ["method.kind=allreduce"],
 }
 TOLERANCES = {"push_pull": 1e-6, "goco": 1e-4, "allreduce": 1e-6}

@@ -62,7 +62,8 @@ def _config(source: Path, targets: Path | None) -> RunConfig:
     if targets is not None:
         data["target"] = str(targets)
     model = {"kind": "least_squares", "search": False, "scaled_penalty": False}
-    return parse_config({"data": data, "model": model, "topology": {"kind": "complete"}})
+    method = {"preconditioned": False}
+    return parse_config({"data": data, "model": model, "method": method, "topology": {"kind": "complete"}})
 
 
 def _goco_s(config: RunConfig) -> float:

@@ -140,7 +140,7 @@ def light_experiment(rounds: int, **stragglers: Any) -> RunConfig:
             "rounds": rounds,
             "data": {"source": "digits", "partition": "by_label", "standardize": True},
             "model": {"kind": "softmax", "search": False},
-            "method": {"kind": "goco"},
+            "method": {"kind": "goco", "preconditioned": False},
             "placement": {"replication": 3},
             "inject": {"kind": "slow", "work_s": 0.01, **stragglers},
             "record": {"every": rounds},

@@ -85,7 +85,7 @@ def beyond_data(session: Session, n_samples: int, n_features: int, rounds: int) 
             "data": {**data, "shards": 2 * session.size, "test_fraction": 0.0},
             "model": {"kind": "least_squares", "scaled_penalty": False},
             "placement": {"replication": min(2, session.size)},
-            "method": {"kind": "push_pull"},
+            "method": {"kind": "push_pull", "preconditioned": False},
             "record": {"every": rounds},
         }
     )

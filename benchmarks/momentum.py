@@ -1,4 +1,4 @@
-"""Simulated rounds of GOCO to a remaining error of 0.1 %, without and with momentum, as ``goco init`` sets it."""
+"""Simulated rounds of GOCO to a remaining error of 0.1 %, without and with momentum."""
 
 import contextlib
 import io
@@ -13,7 +13,6 @@ from benchmarks.exact_goco import LATE
 from benchmarks.gossip import GAP, Tables
 from benchmarks.measuring import Row, Setup
 from benchmarks.real_tables import rdatasets
-from goco_mpi.cli.init import MOMENTUM
 from goco_mpi.cli.main import main
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.reading import parse_config
@@ -21,6 +20,7 @@ from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment
 
 REPEATS = 3
 MAX_ROUNDS = 200
+MOMENTUM = 0.7
 FIRST = """digits: ISLR/Default:default modeldata/credit_data:Status modeldata/mlc_churn:churn AER/HMDA:deny
     openintro/email:spam modeldata/cells:class palmerpenguins/penguins:species"""
 FURTHER = """carData/BEPS:vote MASS/fgl:type carData/Chile:vote openintro/hsb2:prog dslabs/olive:area
@@ -32,8 +32,7 @@ CHECK = """ISLR/OJ:Purchase AER/SwissLabor:participation modeldata/stackoverflow
     carData/Arrests:released ISLR/Auto:origin modeldata/two_class_dat:Class DAAG/spam7:yesno MASS/Pima.te:type
     modeldata/scat:Species dslabs/brca:y"""
 GROUPS = {"first": FIRST, "further": FURTHER, "check": CHECK}
-"""Tables of rdatasets with their targets, and a built-in one. None was used to choose the momentum. The rule by which
-``goco init`` writes it was chosen on the first two groups."""
+"""Tables of rdatasets with their targets, and a built-in one. None was used to choose the momentum."""
 CASES: dict[str, tuple[str, Tables]] = {"calm": ("iid", {}), "30 % late": ("by_label", LATE)}
 """The partition and the table ``inject``."""
 
@@ -83,20 +82,16 @@ def compared(written: Tables, partition: str, inject: Tables, setup: Setup) -> l
 
 def of_group(group: str, setup: Setup) -> Iterator[Row]:
     """Yield the rounds for each table, and the median and the largest of their ratios."""
-    ratios: list[tuple[bool, dict[str, float]]] = []
+    ratios: list[dict[str, float]] = []
     for name, _, column in (word.partition(":") for word in GROUPS[group].split()):
         with tempfile.TemporaryDirectory() as directory:
             written = experiment_of_init(name, column, directory)
             rounds = {case: compared(written, *tables, setup) for case, tables in CASES.items()}
-        is_written = "momentum" in written["method"]
-        ratios.append((is_written, {case: _ratio(*pair) for case, pair in rounds.items()}))
+        ratios.append({case: _ratio(*pair) for case, pair in rounds.items()})
         cells = {case: f"{a:g} → {b:g}".replace("inf", f"over {MAX_ROUNDS}") for case, (a, b) in rounds.items()}
-        yield {group: name, "init writes it": "yes" if is_written else "no", **cells}
-    for which, allowed in (("yes or no", (True, False)), ("yes", (True,))):
-        found = [ratio for is_written, ratio in ratios if is_written in allowed]
-        for title, summary in (("median ratio (aim: 0.7)", statistics.median), ("largest ratio (aim: 2)", max)):
-            cells = {case: f"{summary(ratio[case] for ratio in found):.2f}" for case in CASES}
-            yield {group: title, "init writes it": which, **cells}
+        yield {group: name, **cells}
+    for title, summary in (("median ratio (aim: 0.7)", statistics.median), ("largest ratio (aim: 2)", max)):
+        yield {group: title, **{case: f"{summary(ratio[case] for ratio in ratios):.2f}" for case in CASES}}
 
 
 def _ratio(without: float, with_momentum: float) -> float:

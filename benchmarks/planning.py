@@ -19,7 +19,10 @@ EXPERIMENT: dict[str, Any] = {
     "inject": {"kind": "slow", "ranks": [3, 500], "factor": 10.0},
 }
 EXACT: dict[str, Any] = {"method": {"kind": "lbfgs", "tolerance": 1e-7}}
-GOSSIP: dict[str, Any] = {"method": {"kind": "goco"}, "topology": {"kind": "random_regular", "degree": 6}}
+GOSSIP: dict[str, Any] = {
+    "method": {"kind": "goco", "preconditioned": False},
+    "topology": {"kind": "random_regular", "degree": 6},
+}
 
 
 def measure(setup: Setup) -> Iterator[Row]:

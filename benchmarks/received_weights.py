@@ -76,7 +76,11 @@ def _experiment(rng: np.random.Generator, seed: int, n_ranks: int, file: Path) -
         "rounds": n_rounds,
         "data": {"source": str(file), "test_fraction": 0.0, "partition": partition, "shards": n_shards},
         "model": {"kind": "least_squares", "l2": 0.0, "scaled_penalty": False},
-        "method": {"kind": str(rng.choice(METHODS)), "learning_rate_scale": float(rng.choice([0.15, 0.5]))},
+        "method": {
+            "kind": str(rng.choice(METHODS)),
+            "learning_rate_scale": float(rng.choice([0.15, 0.5])),
+            "preconditioned": False,
+        },
         "topology": {"kind": str(rng.choice(["ring", "exponential", "complete"]))},
         "simulate": {"gradient_s": 0.01},
     }
