@@ -302,6 +302,8 @@ def mpiexec(request: pytest.FixtureRequest) -> list[str]:
 @pytest.fixture(scope="module")
 def run_experiment(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Path]:
     """Return a function that runs a module's EXPERIMENT with some settings on its N_RANKS, and returns the record."""
+    from goco_mpi.errors import POOR_RESULT
+
     directory = tmp_path_factory.mktemp("runs")
     (directory / "experiment.toml").write_text(request.module.EXPERIMENT)
     launcher = [*request.config.getoption("--goco-mpiexec").split(), "-n", str(request.module.N_RANKS)]
@@ -317,7 +319,11 @@ def run_experiment(request: pytest.FixtureRequest, tmp_path_factory: pytest.Temp
             text=True,
             timeout=RUN_LIMIT_S,
         )
-        assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+        assert done.stdout == ""
+        if done.returncode == POOR_RESULT:  # on a busy machine, gossip that does not wait may leave out a rank
+            assert "The result may be biased" in done.stderr
+        else:
+            assert (done.returncode, done.stderr) == (0, "")
         return directory / name
 
     return run

@@ -36,6 +36,7 @@ kind = "exponential"
 replication = 2
 [method]
 kind = "push_pull"
+preconditioned = false
 [inject]
 kind = "slow"
 ranks = [1]

@@ -46,6 +46,7 @@ kind = "exponential"
 replication = 2
 [method]
 kind = "push_pull"
+preconditioned = false
 [inject]
 kind = "slow"
 ranks = [3]

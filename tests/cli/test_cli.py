@@ -41,10 +41,13 @@ kind = "ring"
 replication = 1
 [method]
 kind = "goco"
+preconditioned = false
 [record]
 every = 5
 optimum = true
 """
+WAITING = ["--set", "method.message_deadline_s=inf", "--set", "method.gradient_deadline_s=inf"]
+"""Without these, a short run on a busy machine may be biased."""
 FILES = ["history.csv", "params.npy", "preparation.npz", "ranks.csv", "run.json"]
 HISTORY = [
     "round",
@@ -149,7 +152,7 @@ def one_error_line(ended: subprocess.CompletedProcess[str], code: int) -> str:
 @pytest.mark.parametrize("n_ranks", [1, 4])
 def test_run_writes_a_run_directory(experiment: Path, mpiexec: list[str], n_ranks: int) -> None:
     launcher = [*mpiexec, "-n", str(n_ranks)] if n_ranks > 1 else []
-    ended = run(*launcher, *GOCO, "run", experiment, "--set", "method.message_deadline_s=inf", cwd=experiment.parent)
+    ended = run(*launcher, *GOCO, "run", experiment, *WAITING, cwd=experiment.parent)
     assert ended.returncode == 0, ended.stderr
     out = experiment.parent / "runs" / "small"  # the default, named after the experiment
     document = check_record(out, n_ranks)
@@ -355,7 +358,7 @@ def test_bad_setting_prints_one_line(experiment: Path, capsys: pytest.CaptureFix
 @pytest.mark.medium
 def test_diverging_run_fails_and_names_the_step_size(experiment: Path, mpiexec: list[str]) -> None:
     out = experiment.parent / "out"
-    first = run(*mpiexec, "-n", "3", *GOCO, "run", experiment, "--out", out, "--quiet", cwd=experiment.parent)
+    first = run(*mpiexec, "-n", "3", *GOCO, "run", experiment, *WAITING, "--out", out, "--quiet", cwd=experiment.parent)
     assert first.returncode == 0
     earlier = content(out)
     settings = ["--set", "method.learning_rate=1e6", "--set", "rounds=10000"]
@@ -694,7 +697,7 @@ def test_a_run_of_the_default_method_imports_no_gossip():
     code = f"import sys, goco_mpi; goco_mpi.train({experiment}); print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, env=environment())
     assert "goco_mpi.mpi.run.sums.sum_engine" in done.stdout.split()
-    assert [name for name in done.stdout.split() if "gossip" in name] == []
+    assert [name for name in done.stdout.split() if "gossip" in name] == ["goco_mpi.config.gossip_defaults"]
 
 
 def test_run_imports_no_heavy_modules_on_all_ranks():

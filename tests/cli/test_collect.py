@@ -16,6 +16,7 @@ ranks = 2
 rounds = 10
 data = {source = "synthetic", shards = 8, synthetic = {n_samples = 100, n_features = 4}}
 model = {kind = "least_squares", l2 = 0.1}
+method = {kind = "goco", preconditioned = false}
 record = {optimum = true, every = 5}
 [grid]
 method.kind = ["goco", "dgd"]

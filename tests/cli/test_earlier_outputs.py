@@ -21,7 +21,7 @@ EXPERIMENT = """
 rounds = 4
 data = {source = "t.csv", target = "y", shards = 2}
 model = {kind = "least_squares", l2 = 0.1}
-method = {kind = "dgd"}
+method = {kind = "dgd", preconditioned = false}
 """
 ROWS = np.random.default_rng(0).normal(size=(60, 3)).round(3)
 RUN, SIMULATE = "run e.toml --out out --quiet", "simulate e.toml --ranks 2 --out out --quiet"

@@ -25,7 +25,7 @@ EXPERIMENT = """
 rounds = 4
 data = {source = "t.csv", target = "y", shards = 2}
 model = {kind = "least_squares", l2 = 0.1}
-method = {kind = "dgd"}
+method = {kind = "dgd", preconditioned = false}
 checkpoint = {every = 2}
 record = {timeline = true}
 """

@@ -59,6 +59,7 @@ def test_a_store_keeps_the_names(capsys):
 def test_real_ranks_name_the_sites_and_the_whole_time(mpiexec):
     write("node", TABLE.replace("12", "3"), n_ranks=3)
     command = [*mpiexec, "-n", "3", sys.executable, "-m", "goco_mpi", "run", "job.toml", "--out", "run"]
+    command += ["--set", "method.late_gradients=wait"]  # on a busy machine it would be biased
     printed = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     assert sorted(name for names in sites() for name in names) == sorted(f"node{site}" for site in range(1, 13))
     assert f"{sites()[2][0]!r}, ... on rank 2." in printed

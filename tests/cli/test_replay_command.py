@@ -45,7 +45,7 @@ kind = "least_squares"
 kind = "ring"
 [method]
 decay_rounds = 20.0
-
+preconditioned = false
 [inject]
 kind = "slow"
 ranks = [{SLOW}]

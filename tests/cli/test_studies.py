@@ -115,6 +115,7 @@ rounds = 5
 data = { source = "synthetic_regression", synthetic = { n_samples = 320, n_features = 3 } }
 model.kind = "least_squares"
 method.kind = "goco"
+method.preconditioned = false
 simulate.gradient_s = 1.0
 """
 
@@ -154,7 +155,7 @@ def test_a_wrong_scaling_is_refused(capsys, command, text, message):
 
 @pytest.mark.parametrize("rounds", [1, 40])
 def test_the_report_names_a_set_up_that_outweighs_the_rounds(rounds):
-    Path("e.toml").write_text(SCALED.partition("[base]")[2] + "method.preconditioned = true")
+    Path("e.toml").write_text(SCALED.partition("[base]")[2].replace("preconditioned = false", "preconditioned = true"))
     for n_ranks in "23":
         assert simulate(f"rounds={rounds}", options=["--time", "--ranks", n_ranks, "--out", f"out/{n_ranks}"]) == 0
     assert ("the set-up of the preconditioner" in "".join(read_study([Path("out")], 0.01).notes)) == (rounds == 1)

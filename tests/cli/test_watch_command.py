@@ -28,7 +28,7 @@ kind = "least_squares"
 [method]
 message_deadline_s = inf
 gradient_deadline_s = inf
-
+preconditioned = false
 [inject]
 kind = "slow"
 work_s = 5e-3

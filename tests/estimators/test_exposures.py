@@ -26,7 +26,7 @@ POISSON = {"kind": "poisson", "l2": 0.0}
     [
         {"kind": "lbfgs"},
         {"kind": "goco_exact"},
-        {"kind": "goco"},
+        {"kind": "goco", "preconditioned": False},
         {"kind": "goco", "preconditioned": True},
         {"kind": "allreduce"},
     ],
@@ -39,7 +39,8 @@ def test_each_kind_of_method_reaches_the_expected_counts(tmp_path, method):
 
 @pytest.mark.medium
 def test_minibatches_keep_the_offsets_of_their_rows(tmp_path):
-    run, _ = simulated(tmp_path, TABLE, KEYS, POISSON, method={"kind": "goco", "batch_size": 30}, rounds=100)
+    method = {"kind": "goco", "preconditioned": False, "batch_size": 30}
+    run, _ = simulated(tmp_path, TABLE, KEYS, POISSON, method=method, rounds=100)
     np.testing.assert_allclose(load_model(run).predict(X), COUNTS, rtol=0.1)
 
 

@@ -30,7 +30,10 @@ def simulate(tmp_path):
 @pytest.mark.parametrize(
     ("settings", "advice"),
     [
-        (["method.learning_rate_scale=1000"], "Set method.learning_rate_scale = 1 or less. "),
+        (
+            ["method.preconditioned=false", "method.learning_rate_scale=1000"],
+            "Set method.learning_rate_scale = 1 or less. ",
+        ),
         (
             ["method.learning_rate=100", "method.learning_rate_scale=3"],
             "Set method.learning_rate = 10 or less, or leave",
@@ -57,7 +60,8 @@ def test_the_command_to_predict_quotes_its_path(simulate, tmp_path, capsys, name
 def test_ranks_that_were_mostly_delayed_are_reported(simulate, tmp_path):
     inject = ["inject.kind=delays", "inject.probability=[0.9, 0, 0, 0]", "inject.work_s=0.01", "inject.delay_s=0.2"]
     inject += ["data.partition=in_order", "data.synthetic.heterogeneity=1.0"]  # with similar shards, it does no harm
-    assert simulate("rounds=100", "method.kind=goco", "method.rates=stated", *inject) == 4
+    plain = "rounds=100", "method.kind=goco", "method.preconditioned=false"
+    assert simulate(*plain, "method.rates=stated", *inject) == 4
     assert "set method.rates = 'recent'" in read_run(tmp_path / "run").bias
-    assert simulate("rounds=100", "method.kind=goco", *inject, out="observed") == 0
+    assert simulate(*plain, *inject, out="observed") == 0
     assert not read_run(tmp_path / "observed").bias

@@ -298,8 +298,8 @@ def test_impossible_figure_is_refused(tmp_path: Path, monkeypatch: pytest.Monkey
 STUDY = """\
 ranks = 4
 variant = [
-  { name = "goco", method.kind = "goco" },
-  { name = "few shards", method.kind = "goco", data.shards = 4 },
+  { name = "goco", method.kind = "goco", method.preconditioned = false },
+  { name = "few shards", method.kind = "goco", method.preconditioned = false, data.shards = 4 },
   { name = "exact", method.kind = "goco_exact" },
   { name = "allreduce", method.kind = "allreduce" },
 ]
@@ -332,7 +332,7 @@ def test_passes_do_not_depend_on_the_size_of_shards(study: Path, tmp_path: Path)
 
 def test_passes_count_only_the_rows_of_a_batch(tmp_path: Path) -> None:
     (tmp_path / "batches.toml").write_text(
-        'rounds = 4\nmethod = {kind = "goco", batch_size = 5}\nmodel.kind = "logistic"\n'
+        'rounds = 4\nmethod = {kind = "goco", preconditioned = false, batch_size = 5}\nmodel.kind = "logistic"\n'
         'data = {source = "synthetic_classification", test_fraction = 0, synthetic = {n_samples = 320, n_features = 4}}'
     )
     assert (

@@ -25,7 +25,7 @@ EXPERIMENT = """
 rounds = 20
 data = { source = "breast_cancer", standardize = true }
 model.kind = "logistic"
-method = { kind = "method_of_others:Mine", beta = 0.1 }
+method = { kind = "method_of_others:Mine", beta = 0.1, late_gradients = "wait" }
 record = { timeline = true, optimum = true, every = 2 }
 checkpoint.every = 10
 """

@@ -32,6 +32,7 @@ n_features = 4
 kind = "least_squares"
 [method]
 kind = "goco"
+preconditioned = false
 [placement]
 replication = 1
 [record]

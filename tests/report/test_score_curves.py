@@ -17,6 +17,7 @@ record.every = 1
 data.source = "digits"
 model.search = false
 method.kind = "goco"
+method.preconditioned = false
 """
 
 

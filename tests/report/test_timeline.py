@@ -31,6 +31,8 @@ n_features = 6
 kind = "least_squares"
 [topology]
 kind = "ring"
+[method]
+preconditioned = false
 [inject]
 kind = "slow"
 ranks = [{SLOW}]

@@ -24,7 +24,7 @@ ranks = 2
 rounds = 10
 data = {source = "synthetic", synthetic = {n_samples = 100, n_features = 4}}
 model.kind = "least_squares"
-method.kind = "goco"
+method = {kind = "goco", preconditioned = false}
 [grid]
 seed = [1, 2]
 """
@@ -110,7 +110,8 @@ def test_reports_and_comparisons_warn_once(stopped, goco):
 @pytest.mark.medium
 def test_the_times_of_an_unfinished_run_come_with_a_warning(tmp_path, monkeypatch, goco, mpiexec):
     monkeypatch.chdir(tmp_path)
-    method = 'method = {kind = "goco", late_gradients = "wait"}'  # on a busy machine it would be biased
+    # Without waiting, it would be biased on a busy machine.
+    method = 'method = {kind = "goco", preconditioned = false, late_gradients = "wait"}'
     Path("e.toml").write_text(f'rounds = 20\ndata.source = "synthetic"\n{method}\nrecord.timeline = true')
     command = [*mpiexec, "-n", "2", sys.executable, "-m", "goco_mpi", "run", "e.toml", "--out", "other"]
     subprocess.run(command, capture_output=True, timeout=60, check=True)

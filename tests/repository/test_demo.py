@@ -22,6 +22,8 @@ kind = "logistic"
 l2 = 1e-2
 [topology]
 kind = "complete"
+[method]
+preconditioned = false
 [inject]
 kind = "slow"
 ranks = [3]
