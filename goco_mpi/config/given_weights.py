@@ -3,7 +3,7 @@
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.config.schema import MethodOptions, RunConfig, replace
+from goco_mpi.config.schema import MethodOptions, RunConfig
 from goco_mpi.core.methods.goco import momentum_of
 from goco_mpi.core.schedule import Schedule
 from goco_mpi.errors import InputError
@@ -19,7 +19,7 @@ def with_rate_of_schedule(config: RunConfig) -> RunConfig:
     """
     changes = config.topology.kind == "one_peer" or len(config.topology.schedule) > 1
     if changes and config.method.preconditioned and config.method.learning_rate is None:
-        return replace(config, method=replace(config.method, learning_rate_scale=0.5))
+        return config.with_decided({"method.learning_rate_scale": 0.5})
     return config
 
 

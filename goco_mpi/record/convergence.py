@@ -104,5 +104,5 @@ def _remedy(config: RunConfig, n_params: int, has_settled: bool) -> str:
     options = config.method
     exact = f"method.kind = '{'goco_exact' if n_params <= MAX_PARAMS else 'lbfgs'}' reaches the optimum."
     if not options.preconditioned:
-        return f"Set method.preconditioned = true, which needs far fewer rounds. {exact}"
+        return f"Without the keys method.learning_rate and method.preconditioned, gossip needs fewer rounds. {exact}"
     return f"The loss hardly falls any more. {exact}" if has_settled else f"Raise rounds. {exact}"

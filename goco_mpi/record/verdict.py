@@ -12,6 +12,7 @@ from goco_mpi.errors import POOR_RESULT, STOPPED, InputError, RunError, divergen
 from goco_mpi.linear.remaining_error import ROUNDING
 from goco_mpi.record.endings import ASKED_TO_STOP
 from goco_mpi.record.result_table import absent_ranks
+from goco_mpi.upgrade.results import was_far_at_default_limit
 
 MAX_RISE = 2.0
 """Factor by which the loss of a preconditioned run may exceed that of the best constant, at which it begins."""
@@ -54,7 +55,8 @@ def verdict_of(config: RunConfig, result: Mapping[str, Any]) -> Verdict:
         return Verdict(RunError.exit_code, _divergence_text(config, result))
     if result.get("biased"):
         return Verdict(POOR_RESULT, result["warning"])
-    if result.get("far_from_converged") and (stopped_by != "rounds" or "rounds" in config.decided):
+    is_far = result.get("far_from_converged") and (stopped_by != "rounds" or "rounds" in config.decided)
+    if is_far or was_far_at_default_limit(result, config.rounds):
         return Verdict(POOR_RESULT, _convergence_text(config, result))
     return Verdict()
 

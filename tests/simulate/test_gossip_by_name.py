@@ -1,10 +1,14 @@
 """A method that an experiment only names gives the model of scikit-learn, also for rare and separable classes."""
 
+import json
+from pathlib import Path
+
 import numpy as np
 import pytest
 from sklearn.linear_model import LinearRegression, LogisticRegression
 from sklearn.metrics import log_loss
 
+from goco_mpi.cli.main import main
 from goco_mpi.config.reading import parse_config
 from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment
 
@@ -83,3 +87,16 @@ def test_other_methods_fit_features_in_any_unit(named, kind):
 def test_a_key_keeps_the_plain_method(named, keys):
     options = named(*CLASSES["ordinary"], "logistic", **keys).method
     assert (options.preconditioned, options.average, options.tolerance) == (False, False, None)
+
+
+def test_a_resumed_plain_run_stays_plain(named, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    named(*CLASSES["ordinary"], "logistic")
+    Path("e.toml").write_text(
+        'data.source = "rows.npz"\nmodel.l2 = 0.01\nmethod.kind = "dgd"\ntopology.kind = "one_peer"\n'
+    )
+    command = ["simulate", "e.toml", "--ranks", "2", "--out", "run", "--set", "checkpoint.every=2"]
+    assert main([*command, "--set", "rounds=4", "--set", "method.preconditioned=false"]) == 0
+    assert main([*command, "--set", "rounds=8", "--resume"]) == 0
+    options = json.loads(Path("run/run.json").read_text())["config"]["method"]
+    assert (options["preconditioned"], options["learning_rate_scale"]) == (False, 1.0)
