@@ -220,7 +220,8 @@ def test_a_run_with_other_rules_is_refused(copy: Path, rule: str, capsys: pytest
 def test_a_run_resumed_from_another_version_is_refused(
     tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    tables = {"data": {"source": "digits"}, "method": {"kind": kind}, "checkpoint": {"every": 100}}
+    method = {"kind": kind} | ({"preconditioned": False} if kind == "goco" else {})  # else it needs no second job
+    tables = {"data": {"source": "digits"}, "method": method, "checkpoint": {"every": 100}}
     for rounds in (3, 6):
         train(tables | {"rounds": rounds}, out=tmp_path / "run", resume=True)
     assert replay(read_run(tmp_path / "run")).agrees
