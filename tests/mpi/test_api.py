@@ -68,7 +68,8 @@ def test_the_package_exports_the_public_names() -> None:
 
 @pytest.mark.mpi(min_size=1)
 def test_train_gives_every_rank_the_same_result() -> None:
-    result = train({**EXPERIMENT, "method": {"preconditioned": False, "message_deadline_s": INF}}, comm=MPI.COMM_WORLD)
+    method = {"preconditioned": False, "gradient_deadline_s": INF, "message_deadline_s": INF}
+    result = train({**EXPERIMENT, "method": method}, comm=MPI.COMM_WORLD)
     on_all = MPI.COMM_WORLD.allgather((result.x.tobytes(), result.fun, result.message, result.nit, len(result.ranks)))
     assert len(set(on_all)) == 1
     assert result.success

@@ -49,7 +49,7 @@ def gossip(folder, kind, **options):
         options["preconditioned"] = False
     if kind not in ("exact_diffusion", "chebyshev", "allreduce"):
         options["message_deadline_s"] = 0.2
-    data = {"source": str(folder / "rows.npz"), "test_fraction": 0.0}
+    data = {"source": str(folder / "rows.npz"), "test_fraction": 0.0, "standardize": False}
     return {"data": data, "model": {"kind": "least_squares", "l2": 0.0}, "method": {"kind": kind, **options}}
 
 

@@ -59,7 +59,7 @@ def folder(session, tmp_path):
 @pytest.mark.variants(4)
 @pytest.mark.parametrize("name", METHODS)
 def test_each_method_goes_on_at_the_mean(folder, name):
-    data = {"source": str(folder / "numbers.npz"), "test_fraction": 0.0}
+    data = {"source": str(folder / "numbers.npz"), "test_fraction": 0.0, "standardize": False}
     tables = {"data": data, "model": {"kind": "least_squares", "l2": 0.0}, "method": METHODS[name]}
     first = train({**tables, "rounds": 10}, out=folder / "run")
     before = read_run(folder / "run").ranks

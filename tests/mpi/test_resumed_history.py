@@ -204,5 +204,7 @@ def test_the_keys_of_the_record_may_change(jobs):
     jobs.run(2, "goco")
     found = jobs.run(4, "goco", record={"every": 1, "rank_loss": True, "optimum": True})
     assert [row["rank_loss"] is None for row in found.history] == [True, True, False, False, False]
-    assert read_run(jobs.out).history["suboptimality"][0] == 1.0
+    record = read_run(jobs.out)
+    first, constant, lowest = (record.run["result"][f"loss_{name}"] for name in ("start", "reference", "optimum"))
+    assert record.history["suboptimality"][0] == pytest.approx((first - lowest) / (constant - lowest), rel=1e-12)
     assert not any("rank_loss" in row for row in jobs.run(6, "goco").history)

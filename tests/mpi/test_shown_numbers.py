@@ -226,7 +226,7 @@ def test_the_test_score_and_the_coefficients_of_goco_are_those_of_its_saved_mode
     case, latest = case._replace(penalty="l2" if seed % 2 else "weak"), f"latest {case.data['source']}"
     session.from_root(lambda: (write(case.table, case.data["source"]), write(case.table[case.table.key == 2], latest)))
     data = case.data | {"time": "key", "test_fraction": 0.25, "standardize": case.entry == "scaled run"}
-    method = {"kind": "goco", "preconditioned": True, "average": True}
+    method = {"kind": "goco", "preconditioned": True, "average": True, "late_gradients": "wait"}
     goco.train({"rounds": 60, "data": data, "model": model_keys(case), "method": method}, out="out")
     right = printed_scores(session, "out", latest)
     assert_recorded(read_run(folder / "out").run["result"], right, case)
