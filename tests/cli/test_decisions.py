@@ -182,7 +182,10 @@ def test_default_rounds_have_room_for_a_decided_search():
 
 
 @pytest.mark.variants("all")
-@pytest.mark.parametrize("command", ["run one.toml", "run one.toml --set method.kind=goco", "simulate one.toml"])
+@pytest.mark.parametrize(
+    "command",
+    ["run one.toml", "run one.toml --set method.kind=goco --set method.preconditioned=false", "simulate one.toml"],
+)
 def test_resumed_run_keeps_its_decisions(goco, monkeypatch, command):
     customers().to_csv("t.csv", index=False)
     goco(f"{command} --set rounds=3")
