@@ -188,7 +188,9 @@ def test_a_shard_without_a_holder_leaves_a_checkpoint_and_no_success(start, kind
     assert job.wait() == 1, job.log
     assert end_file(job) == ["1", f"1 {HOST}"]
     job = start("lbfgs", "none", "never", n_ranks=3, keys=keys)
-    assert job.wait() == 0, job.log
+    code = job.wait()
+    is_poor = kind == "goco" and (job.result.get("biased") or job.result["far_from_converged"])
+    assert code == (4 if is_poor else 0), job.log
     assert job.result["resumed_from"] is not None
     assert not (job.directory / "out.ended").exists()
     if kind != "goco":  # which has used up its rounds
