@@ -113,7 +113,7 @@ def test_a_method_is_simulated_with_and_without_a_matrix_form(own: str) -> None:
     config = parse_config({"method": {"kind": f"{own}:Own"}})
     assert isinstance(lay_out(config, 4).method, method_class(f"{own}:Own"))
     assert parse_config(to_dict(config)) == config
-    expected = simulate({"kind": "dgd"})
+    expected = simulate({"kind": "dgd", "preconditioned": False})
     assert (simulate({"kind": f"{own}:Own"}) == expected).all()
     np.testing.assert_allclose(simulate({"kind": f"{own}:Bare"}), expected, rtol=1e-12, atol=1e-14)
     assert np.abs(expected).max() > 1e-2

@@ -87,7 +87,7 @@ def consensus_error(gossip_rounds):
         "model": {"kind": "logistic", "l2": 1e-2},
         "topology": {"kind": "ring"},
         "placement": {"kind": "uncoded"},
-        "method": {"kind": "chebyshev", "gossip_rounds": gossip_rounds},
+        "method": {"kind": "chebyshev", "gossip_rounds": gossip_rounds, "preconditioned": False},
     }
     simulation = Simulation(parse_config(raw), 8)
     x = simulation.run(lambda round_, stacked: True)

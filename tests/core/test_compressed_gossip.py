@@ -103,7 +103,7 @@ def experiment(n_workers, seed=0, **tables):
         },
         "model": {"kind": "least_squares", "l2": 1e-2},
         "record": {"every": 600, "optimum": True},
-        "method": {"learning_rate_scale": 0.1},
+        "method": {"learning_rate_scale": 0.1, "preconditioned": False},
     }
     return parse_config(changed(raw, **tables))
 

@@ -7,10 +7,9 @@ from typing import Any
 
 import numpy as np
 import pytest
-from experiment_tables import changed
+from experiment_tables import changed, plain_config
 
 from goco_mpi.config.layout import lay_out
-from goco_mpi.config.reading import parse_config
 from goco_mpi.core.methods import Gradient, Method, State, method_kinds
 from goco_mpi.core.methods.lbfgs import RoundState, resume
 from goco_mpi.core.mixing import Received
@@ -51,7 +50,7 @@ class Network:
     def __init__(self, tables: dict[str, Any]) -> None:
         size = {"n_samples": 60, "n_features": 6}
         data = {"source": "synthetic", "synthetic": size, "shards": N_WORKERS}
-        config = parse_config(changed({"data": data, "model": LEAST_SQUARES, "topology": {"kind": "ring"}}, **tables))
+        config = plain_config(changed({"data": data, "model": LEAST_SQUARES, "topology": {"kind": "ring"}}, **tables))
         layout, problem = lay_out(config, N_WORKERS), load_problem(config)
         self.method: Method[Any] = layout.method
         self.local_objectives = [problem.local_objective(layout, worker) for worker in range(N_WORKERS)]

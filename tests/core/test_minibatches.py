@@ -2,10 +2,10 @@
 
 import numpy as np
 import pytest
+from experiment_tables import plain_config
 from test_local_objective import N_WORKERS, RATES, SIZES, Case, RidgeOnAShard, custom_objective
 
 from goco_mpi.compute.random_streams import Purpose, stream
-from goco_mpi.config.reading import parse_config
 from goco_mpi.core.minibatches import Batch
 from goco_mpi.core.piece_objective import PieceObjective
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
@@ -117,7 +117,7 @@ def run(method):
         "method": {**method, "learning_rate_scale": 0.1, "decay_rounds": 150.0},
         "record": {"every": 1500, "optimum": True},
     }
-    outcome = simulate_experiment(parse_config(raw), 4)
+    outcome = simulate_experiment(plain_config(raw), 4)
     first, last = (outcome.history[row]["loss"] - outcome.loss_optimum for row in (0, -1))
     return last / first, outcome.stacked_params
 

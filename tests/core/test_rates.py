@@ -4,6 +4,7 @@ import tomllib
 
 import numpy as np
 import pytest
+from experiment_tables import plain_config
 from hessians import hessian
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -126,7 +127,7 @@ def test_ranks_that_come_back_do_not_blow_the_parameters_up(monkeypatch, late):
             "data": {"source": "breast_cancer", "partition": "by_label", "shards": 8, "standardize": True},
             "model": {"kind": "least_squares", "l2": 1e-2},
             "topology": {"kind": "ring"},
-            "method": {"rates": "recent"},
+            "method": {"rates": "recent", "preconditioned": False},
             "inject": {"kind": "bernoulli", "probability": 0.1},
             "record": {"every": 10},
         }
@@ -185,7 +186,7 @@ kind = "least_squares"
 
 def with_any_news(said, n_workers=6):
     """Yield shares of an experiment with what is ``said``, and their weights after news of all kinds."""
-    config = parse_config({**tomllib.loads(PULLING_APART), **said})
+    config = plain_config({**tomllib.loads(PULLING_APART), **said})
     layout, problem = lay_out(config, n_workers), load_problem(config)
     rng = np.random.default_rng(0)
     for worker in range(n_workers):
@@ -324,7 +325,7 @@ def test_coverage_by_observed_rates_comes_near_coverage_by_true_ones(kind):
             "data": {"source": "synthetic", "shards": 16, "synthetic": {"n_samples": 160, "n_features": 3}},
             "model": {"kind": "least_squares"},
             "topology": {"kind": "ring"},
-            "method": {"rates": rates_kind},
+            "method": {"rates": rates_kind, "preconditioned": False},
             "inject": {"kind": "persistent", "ranks": [1, 4], "factor": 5, "probability": 0.2, "message_loss": 0.3},
         }
         return lay_out(parse_config(raw), 8), parse_config(raw)

@@ -5,10 +5,10 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from experiment_tables import plain_config
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from goco_mpi.config.reading import parse_config
 from goco_mpi.core import mixing_matrix, topology
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.local_objective import ModelObjective
@@ -259,7 +259,7 @@ METHODS_AND_POLICIES = [
 
 
 def experiment(cost, **tables):
-    config = parse_config({**BASE, **tables})
+    config = plain_config({**BASE, **tables})
     simulation = Simulation(config, 6)
     layout = simulation.layout
     places = layout.contexts(simulation.local_objectives)
@@ -320,7 +320,7 @@ def test_equal_seeds_give_equal_runs_to_the_last_bit():
 
 def allreduce(cost, stragglers):
     """Return six workers that compute together, and the simulation of the same experiment in rounds."""
-    simulation = Simulation(parse_config({**BASE, "method": {"kind": "allreduce"}}), 6)
+    simulation = Simulation(plain_config({**BASE, "method": {"kind": "allreduce"}}), 6)
     layout = simulation.layout
     simulated = Network(
         layout.method,

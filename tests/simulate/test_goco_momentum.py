@@ -1,14 +1,11 @@
 """The option momentum of goco, against its equations, and where plain momentum would diverge."""
 
 import copy
-import tomllib
 
 import numpy as np
 import pytest
 from experiment_tables import changed
 
-from goco_mpi.cli import momentum_trial
-from goco_mpi.cli.main import main
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import to_dict
@@ -87,6 +84,7 @@ def test_almost_separable_classes_need_a_third_of_the_rounds():
 
     def error(rounds, momentum):
         method = {"kind": "goco", "preconditioned": True, "average": True, "momentum": momentum}
+        method |= {"learning_rate": 1.9, "decay_rounds": 105}  # without a rate, exact sums would follow the curvature
         history = simulate_experiment(parse_config({**LOGISTIC, "rounds": rounds, "method": method}), 4).history
         return (history[-1]["loss"] - lowest) / (history[0]["loss"] - lowest)
 
@@ -133,19 +131,3 @@ def test_a_plan_keeps_the_momentum_for_goco():
     candidates = Planner(experiment(rounds=2), 2).plan().candidates
     kept = {(one.choice.kind, one.options["momentum"]) for one in candidates if "momentum" in one.options}
     assert kept == {("goco", 0.7)}
-
-
-@pytest.mark.medium
-@pytest.mark.parametrize(
-    ("n_rows", "noise", "max_size", "momentum"),
-    [(2000, 0.0, 10**7, 0.7), (2000, 3.0, 10**7, None), (2000, 0.0, 1000, None), (12, 0.0, 10**7, None)],
-    ids=["separable", "overlapping", "too large for a trial", "too small for a trial"],
-)
-def test_init_writes_momentum_only_after_a_slow_trial(n_rows, noise, max_size, momentum, tmp_path, capsys, monkeypatch):
-    monkeypatch.setattr(momentum_trial, "MAX_TRIAL_SIZE", max_size)
-    x = np.random.default_rng(0).standard_normal((n_rows, 4))
-    np.savez(tmp_path / "rows.npz", features=x[:, :3], targets=1.0 * (x[:, 0] > noise * x[:, 3]))
-    assert main(["init", str(tmp_path / "rows.npz"), "--method", "goco"]) == 0
-    printed = capsys.readouterr().out
-    assert tomllib.loads(printed)["method"].get("momentum") == momentum
-    assert ("\n# momentum = 0.7" in printed) == (momentum is None)

@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 from experiment_tables import plain_config
 
+from goco_mpi.linear.solvers import fixed_preconditioner
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
@@ -58,7 +59,9 @@ def test_every_model_converges_with_few_fast_ranks(name, model):
 
 @pytest.mark.medium
 @pytest.mark.parametrize("inject", [slow(3), {"kind": "bernoulli", "probability": 0.3}])
-def test_moderate_lateness_costs_little_progress(inject):
+def test_moderate_lateness_costs_little_progress(inject, monkeypatch):
+    assert remaining_error(in_time(experiment(inject), 8)) < 1e-3
+    monkeypatch.setattr(fixed_preconditioner, "STALLED", np.inf)  # the rounds begin at the best constant
     calm, late = (remaining_error(in_time(experiment(table), 8)) for table in ({}, inject))
     assert late < 1.1 * calm
 

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 import scipy.sparse as sp
 from experiment_tables import plain_config
-from scipy.special import expit
+from scipy.special import expit, logit
 from sklearn import linear_model
 
 from goco_mpi.core import placement
@@ -57,7 +57,10 @@ def test_rounds_follow_the_equations(experiment):
     simulation = Simulation(config, 4)
     layout, problem = simulation.layout, simulation.problem
     a, b, l2 = problem.train.features, problem.train.targets > 0, np.append(np.full(5, 0.01), 0.0)
-    hessian, params = a.T @ a / 4 / 320 + np.diag(l2), np.zeros((4, 6))
+    share = b.mean()
+    bounds = np.where(b == (share > 0.5), share * (1 - share), 0.25)  # only the rarer class passes the output 0
+    hessian, params = (a.T * bounds) @ a / 320 + np.diag(l2), np.zeros((4, 6))
+    params[:, -1] = logit(share)
     for t in range(5):
         for i in np.flatnonzero(layout.stragglers.finishing(t)):
             rows = np.concatenate([problem.shards[k] for k in layout.placement.shards_of(i)])

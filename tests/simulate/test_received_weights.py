@@ -171,7 +171,8 @@ def test_a_sweep_and_its_report_name_the_rank(experiment, tmp_path, capsys):
     source = experiment(GOCO).data.source
     (tmp_path / "sweep.toml").write_text(
         f"ranks = 4\n[base]\nrounds = 40\ndata = {{source = '{source}', partition = 'by_label'}}\n"
-        "model.kind = 'least_squares'\nmethod.kind = 'dgd'\ninject = {kind = 'persistent', ranks = [2]}\n"
+        "model.kind = 'least_squares'\nmethod = {kind = 'dgd', preconditioned = false}\n"
+        "inject = {kind = 'persistent', ranks = [2]}\n"
     )
     out, text = str(tmp_path / "out"), "The gradients of rank 2 counted in 10 %"
     for command in (["sweep", str(tmp_path / "sweep.toml"), "--out", out], ["report", out]):

@@ -21,20 +21,21 @@ LATE = {"kind": "bernoulli", "probability": 0.3}
 def config(source, model, rounds=60, inject=None, partition="by_label", **method):
     data = {"source": source, "standardize": True, "partition": partition}
     tables = {"rounds": rounds, "data": data, "model": {"kind": model, "l2": 0.01}, "inject": inject or {}}
-    return parse_config({**tables, "method": {"kind": "goco", **method}, "record": {"optimum": True}})
+    method = {"kind": "goco", "preconditioned": False, **method}
+    return parse_config({**tables, "method": method, "record": {"optimum": True}})
 
 
 @pytest.mark.parametrize(
-    ("source", "model", "preconditioned"),
-    [("breast_cancer", "logistic", True), ("diabetes", "poisson", True), ("digits", "softmax", False)],
+    ("source", "model", "preconditioned", "rate"),
+    [("breast_cancer", "logistic", True, 1.0), ("diabetes", "poisson", True, None), ("digits", "softmax", False, None)],
 )
-def test_the_estimate_is_near_the_error_that_scipy_finds(source, model, preconditioned):
-    tables = config(source, model, 20, LATE, preconditioned=preconditioned)
+def test_the_estimate_is_near_the_error_that_scipy_finds(source, model, preconditioned, rate):
+    tables = config(source, model, 20, LATE, preconditioned=preconditioned, learning_rate=rate)
     problem, outcome = load_problem(tables), simulate_experiment(replace(tables, record=RecordConfig()), 4)
     lowest = scipy_optimum.minimize(problem.objective, problem.pooled_rows())[1]
     assert outcome.remaining_error == pytest.approx(outcome.history[-1]["loss"] - lowest, rel=0.2)
     assert (outcome.stopped_by, outcome.converged) == ("rounds", False)
-    assert ("method.preconditioned = true" in outcome.warning) != preconditioned
+    assert ("method.preconditioned" in outcome.warning) != preconditioned
 
 
 @pytest.mark.parametrize("simulate", [simulate_experiment, lambda *arguments: simulate_in_time(*arguments).outcome])
@@ -68,17 +69,20 @@ def test_the_average_weighs_the_same_steps_by_their_round():
     assert outcome.history[-1]["loss"] - outcome.loss_optimum < 0.5 * np.mean(errors)
 
 
+@pytest.mark.variants("all")
 @pytest.mark.parametrize(
-    ("method", "ending", "converged"), [("goco", "not converged after 200", False), ("goco_exact", "converged", True)]
+    ("method", "keys", "converged"),
+    [("goco", "learning_rate = 0.5\n", False), ("goco", "", True), ("goco_exact", "", True)],
+    ids=["goco with a low rate", "goco", "goco_exact"],
 )
-def test_the_file_of_init_reports_its_error(method, ending, converged, tmp_path, capsys, monkeypatch):
+def test_the_file_of_init_reports_its_error(method, keys, converged, tmp_path, capsys, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert main(["init", "breast_cancer", "--method", method]) == 0
-    text = capsys.readouterr().out.replace("\nmomentum", "\n# momentum").replace("\nl2 =", "\nsearch = false\n# l2 =")
-    (tmp_path / "e.toml").write_text(text)
+    text = capsys.readouterr().out.replace("[method]\n", f"[method]\n{keys}")
+    (tmp_path / "e.toml").write_text(text.replace("\nl2 =", "\nsearch = false\n# l2 ="))
     assert main(["simulate", "e.toml", "--ranks", "4", "--out", "run"]) == (0 if converged else 4)
     printed, result = "".join(capsys.readouterr()), json.loads((tmp_path / "run/run.json").read_text())["result"]
-    assert printed.startswith(ending)
+    assert printed.startswith("converged" if converged else "not converged after 200")
     assert "% of the initial error left" in printed
     assert ("'goco_exact' reaches the optimum" in printed) != converged
     assert result["converged"] is converged

@@ -33,7 +33,7 @@ model = {kind = "logistic", l2 = 0.01}
 record.every = 2
 """
 LOSSY = "inject.kind=bernoulli inject.probability=0.2 inject.message_loss=0.2"
-METHODS = {
+PLAIN_GOSSIP = {
     "goco": f"method.kind=goco method.late_gradients=reuse {LOSSY}",
     "momentum": f"method.kind=goco method.momentum=0.5 method.batch_size=8 {LOSSY}",
     "rates": f"method.kind=goco method.rates=recent {LOSSY}",
@@ -45,8 +45,11 @@ METHODS = {
     "exact_diffusion": "method.kind=exact_diffusion",
     "lockstep": f"method.kind=goco method.average=true method.late_gradients=reuse {LOSSY}",
     "lockstep rates": f"method.kind=goco method.average=true method.rates=recent {LOSSY}",
-    "lockstep choco": f"method.kind=choco method.preconditioned=true {LOSSY}",
     "changing graph": f"method.kind=goco topology.kind=one_peer {LOSSY}",
+}
+METHODS = {
+    **{name: f"{keys} method.preconditioned=false" for name, keys in PLAIN_GOSSIP.items()},
+    "lockstep choco": f"method.kind=choco method.preconditioned=true {LOSSY}",
     "tolerance": "method.kind=goco method.preconditioned=true method.tolerance=0.1 rounds=999",
     "allreduce": "method.kind=allreduce method.solver=lbfgs",
     "master": "method.kind=sgc inject.kind=bernoulli inject.probability=0.2",
@@ -54,7 +57,7 @@ METHODS = {
     "l1": "method.kind=lbfgs model.l1=0.02",
     "goco_exact": "method.kind=goco_exact",
 }
-GOCO = METHODS["goco"]
+GOCO, DGD = METHODS["goco"], "method.kind=dgd method.preconditioned=false"
 
 
 class Killed(BaseException):
@@ -249,8 +252,8 @@ def test_timed_ranks_keep_the_state_of_their_method(shown):
 def test_a_timed_history_gets_no_rows_of_past_rounds(shown):
     shown.events[20] = kill
     with pytest.raises(Killed):
-        simulate("method.kind=dgd record.every=10 checkpoint.every=18", "--time")
-    assert simulate("method.kind=dgd", "--time", "--resume") == 0
+        simulate(f"{DGD} record.every=10 checkpoint.every=18", "--time")
+    assert simulate(DGD, "--time", "--resume") == 0
     assert table("out")["round"].tolist() == [0, 10, 18, 20, 22, 24]
 
 
@@ -331,8 +334,8 @@ def test_another_simulation_is_refused(is_finished, shown, refusal):
 
 
 def test_a_real_run_is_not_continued(refusal):
-    assert main(["run", "e.toml", "--out", "out", "--set", "method.kind=dgd"]) == 0
-    assert "is of a real run" in refusal(lambda: simulate("method.kind=dgd rounds=30", "--resume", "--ranks", "1"))
+    assert main(["run", "e.toml", "--out", "out", *own_models.settings(*DGD.split())]) == 0
+    assert "is of a real run" in refusal(lambda: simulate(f"{DGD} rounds=30", "--resume", "--ranks", "1"))
 
 
 def test_a_finished_simulation_is_not_changed(capsys):
@@ -352,7 +355,7 @@ def test_force_begins_again_and_keeps_foreign_files(shown):
     assert simulate(GOCO) == 0
     mine = checkpoints()[0] / "notes.txt"
     mine.write_text("mine")
-    keys = "method.kind=dgd checkpoint.every=4"
+    keys = f"{DGD} checkpoint.every=4"
     crash(shown, 9, keys, "--force")
     assert shown.rounds[0] == 0 and list(mine.parent.iterdir()) == [mine]
     assert simulate(keys, "--resume") == 0 and shown.rounds[0] == 8
@@ -372,9 +375,9 @@ def test_a_damaged_checkpoint_gives_way_to_the_older_one(shown, refusal):
 
 
 def test_a_run_starts_at_the_checkpoint_of_a_simulation(shown):
-    assert simulate("method.kind=dgd rounds=8", out="whole") == 0
-    crash(shown, 9, "method.kind=dgd checkpoint.every=4")
-    assert main(["run", "e.toml", "--out", "warm", "--warm-start", "out", "--set", "method.kind=dgd"]) == 0
+    assert simulate(f"{DGD} rounds=8", out="whole") == 0
+    crash(shown, 9, f"{DGD} checkpoint.every=4")
+    assert main(["run", "e.toml", "--out", "warm", "--warm-start", "out", *own_models.settings(*DGD.split())]) == 0
     np.testing.assert_allclose(np.load("warm/first_params.npy"), np.load("whole/params.npy").mean(axis=0), rtol=1e-12)
 
 
@@ -407,7 +410,7 @@ def interrupt():
 @pytest.mark.parametrize(("options", "saved"), [((), 10), (("--time",), 11)], ids=["rounds", "time"])
 def test_an_interrupt_saves_the_round(options, saved, shown, interruptible):
     shown.events[10] = interrupt
-    assert simulate("method.kind=dgd", *options) == 130
+    assert simulate(DGD, *options) == 130
     assert saved_rounds() == [saved] and signal.getsignal(signal.SIGINT) is signal.default_int_handler
 
 

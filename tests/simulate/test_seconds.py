@@ -20,11 +20,11 @@ SMALL = {
         "synthetic": {"n_samples": 100, "n_features": 4},
     },
     "model": {"kind": "least_squares", "l2": 0.1},
-    "method": {"kind": "goco"},
+    "method": {"kind": "goco", "preconditioned": False},
     "record": {"every": 20, "optimum": True},
     "simulate": {"gradient_s": 0.5, "latency_s": 0.125, "overhead_s": 0.0, "bytes_per_s": 1e300},
 }
-WAIT = {"method": {"late_gradients": "wait"}}
+WAIT = {"method": {"late_gradients": "wait", "preconditioned": False}}
 
 
 def run(n_workers=5, **tables):
@@ -131,7 +131,7 @@ def test_the_command_writes_a_record_that_can_be_reported(tmp_path, capsys):
     experiment = tmp_path / "e.toml"
     experiment.write_text(
         "rounds = 30\n[data]\nsource = 'synthetic'\nsynthetic = {n_samples = 100, n_features = 3}\n"
-        "[model]\nkind = 'least_squares'\n[method]\nkind = 'goco'\n[record]\noptimum = true\n"
+        "[model]\nkind = 'least_squares'\n[method]\nkind = 'goco'\npreconditioned = false\n[record]\noptimum = true\n"
     )
     out = tmp_path / "run"
     assert main(["simulate", str(experiment), "--time", "--ranks", "6", "--out", str(out)]) == 0

@@ -8,6 +8,7 @@ from experiment_tables import plain_config
 
 from goco_mpi.config.layout import lay_out
 from goco_mpi.errors import InputError
+from goco_mpi.linear.solvers import fixed_preconditioner
 from goco_mpi.simulate.simulated_rounds import Simulation
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
@@ -95,7 +96,8 @@ def test_preconditioned_classification_converges_with_few_fast_ranks(name, rates
 
 
 @pytest.mark.parametrize("inject", [slow(3), {"kind": "bernoulli", "probability": 0.5}])
-def test_moderate_weights_keep_the_learning_rate(inject):
+def test_moderate_weights_keep_the_learning_rate(inject, monkeypatch):
+    monkeypatch.setattr(fixed_preconditioner, "STALLED", np.inf)  # the rounds begin at the best constant
     calm, late = (Simulation(experiment(table, preconditioned=True), 8).step_size for table in ({}, inject))
     assert late == calm
 

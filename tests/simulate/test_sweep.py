@@ -30,6 +30,7 @@ rounds = 20
 data = {source = "synthetic", shards = 8, synthetic = {n_samples = 100, n_features = 4}}
 model = {kind = "least_squares", l2 = 0.1}
 method.kind = "goco"
+method.preconditioned = false
 record = {every = 10, optimum = true}
 """
 VARIANTS = """\
@@ -189,6 +190,7 @@ def test_the_table_has_a_row_per_run_and_round(tmp_path: Path) -> None:
         "rounds": 20,
         "data": {"source": "synthetic", "shards": 8, "synthetic": {"n_samples": 100, "n_features": 4}},
         "model": {"kind": "least_squares", "l2": 0.1},
+        "method": {"preconditioned": False},
         "placement": {"kind": "uncoded"},
         "record": {"every": 10, "optimum": True},
     }
@@ -325,7 +327,7 @@ LONG = """\
 ranks = 4
 [base]
 data = {source = "synthetic", shards = 8, synthetic = {n_samples = 100, n_features = 4}}
-method.kind = "goco"
+method = {kind = "goco", preconditioned = false}
 model.kind = "least_squares"
 [grid]
 rounds = [10, 100_000_000, 100_000_001]

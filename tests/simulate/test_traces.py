@@ -26,6 +26,7 @@ RAW = {
         "synthetic": {"n_samples": 100, "n_features": 3},
     },
     "model": {"kind": "least_squares"},
+    "method": {"preconditioned": False},
     "topology": {"kind": "ring"},
 }
 TIMEOUT_S = 60
@@ -193,6 +194,7 @@ def test_a_real_run_can_be_simulated_with_its_costs(tmp_path, mpiexec):
         "inject.kind=delays",
         f"inject.work_s={work_s}",
         "method.late_gradients=wait",
+        "method.preconditioned=false",
         "record.timeline=true",
     ]
     (tmp_path / "e.toml").write_text(

@@ -35,7 +35,7 @@ def classes():
 
 
 def test_a_diverged_run_is_not_converged():
-    method = {**GOCO, "tolerance": 0.03, "learning_rate_scale": 3}
+    method = {**GOCO, "tolerance": 0.03, "learning_rate": 5.7, "decay_rounds": 105}
     data = {"source": "breast_cancer", "standardize": True}
     config = parse_config({"data": data, "model": {"kind": "logistic", "l2": 0.01}, "method": method})
     result = result_of(config, simulate_experiment(config, 8))
@@ -59,7 +59,8 @@ def test_the_optimum_is_right_beside_a_timestamp(tmp_path):
     raw = features * [1e7, 2e4, 0.1, 1] + [1.7e9, 5e4, 0.5, 0]
     _, record, _ = recorded(tmp_path, raw, targets, "logistic", rounds=2, record={"optimum": True})
     assert record["loss_optimum"] == pytest.approx(best, rel=1e-7)
-    assert (record["error_relative_to"], record["loss_reference"]) == ("start", pytest.approx(np.log(2)))
+    constant = log_loss(targets, np.full(len(targets), targets.mean()))
+    assert (record["error_relative_to"], record["loss_reference"]) == ("constant", pytest.approx(constant))
 
 
 @pytest.mark.parametrize("optimum", [False, True])
