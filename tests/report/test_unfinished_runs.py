@@ -30,7 +30,9 @@ seed = [1, 2]
 """
 
 
-@pytest.fixture(scope="module", params=["lbfgs", "goco"])
+@pytest.fixture(
+    scope="module", params=[{"kind": "lbfgs"}, {"kind": "goco", "preconditioned": False}], ids=["lbfgs", "goco"]
+)
 def trained(request, tmp_path_factory):
     """A directory with a table, and with a run that its time limit has stopped at its start."""
     directory, rng = tmp_path_factory.mktemp("stopped"), np.random.default_rng(0)
@@ -39,7 +41,7 @@ def trained(request, tmp_path_factory):
     experiment = {
         "data": {"source": str(directory / "t.csv"), "target": "y", "test_fraction": 0.2},
         "model": {"kind": "logistic", "search": False},
-        "method": {"kind": request.param},
+        "method": request.param,
         "stop": {"time_limit_s": 1e-9},
     }
     train(experiment, out=directory / "run")
