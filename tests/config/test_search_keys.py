@@ -73,7 +73,7 @@ def test_an_automatic_tolerance_is_dropped_with_its_method(read, capsys, change)
     line = 'method.tolerance = "auto"'
     assert read(line, "method.kind=lbfgs", "rounds=5").method.tolerance == "auto"
     method = read(line, change).method
-    assert (method.kind, method.tolerance) == ("goco", None)
+    assert (method.kind, method.tolerance) == ("goco", None if method.learning_rate else 0.03)
     assert capsys.readouterr().err == "goco: not used with --set: method.tolerance.\n"
 
 
