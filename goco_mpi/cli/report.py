@@ -169,7 +169,8 @@ def _write_coefficients(options: argparse.Namespace) -> None:
         for part in found.parts():
             write(output.rows(part))
     print(f"coefficients in {options.coefficients}")
-    for notice in filter(None, (*found.doubts, *found.notices, run and approximation_text(run.run["result"]))):
+    approximation = "" if run is None else approximation_text(run.run["result"])
+    for notice in filter(None, (*found.doubts, *found.notices, approximation)):
         notify(notice)
 
 

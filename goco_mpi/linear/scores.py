@@ -54,7 +54,7 @@ class ScoreSums:
     @property
     def n_rows(self) -> int:
         """The number of the rows."""
-        return round(self.values[0])
+        return round(float(self.values[0]))
 
     @property
     def weight(self) -> float:

@@ -86,7 +86,7 @@ class FixedPreconditioner:
             return block.solve(gradient)
         table = gradient.reshape(len(block.diagonal), -1)
         if block.is_whole:  # all classes in one product
-            return (block.factors[0].T @ (block.factors[0] @ table)).reshape(-1)
+            return np.ravel(block.factors[0].T @ (block.factors[0] @ table))
         return np.stack([block.solve(own) for own in np.ascontiguousarray(table.T)], axis=1).reshape(-1)
 
     def first_params(self, params: Array) -> Array:
