@@ -26,7 +26,6 @@ RAW = {
         "synthetic": {"n_samples": 100, "n_features": 3},
     },
     "model": {"kind": "least_squares"},
-    "method": {"preconditioned": False},
     "topology": {"kind": "ring"},
 }
 TIMEOUT_S = 60
@@ -65,7 +64,8 @@ def written(path, ranks, tables=None, times=None, environment=None, **tables_of_
         events=tables,
         timeline=times,
     )
-    config = parse_config({**RAW, **tables_of_config})
+    method = {"preconditioned": False, **tables_of_config.get("method", {})}
+    config = parse_config({**RAW, **tables_of_config, "method": method})
     write_run(path, config, {"n_ranks": len(ranks), **(environment or {})}, outcome, force=True)
     return read_run(path)
 
