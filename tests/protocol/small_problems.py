@@ -242,11 +242,13 @@ class GossipSetUp(Linear):
         return *result[0].block.factors, result[0].block.diagonal, result[1](0), result[1](100)
 
     def check(self, result):
-        """Check that the learning rate is stable and not tiny for the Hessian at the start."""
+        """Check that the learning rate is stable and not tiny for the Hessian at which the rounds begin."""
         matrix, schedule = result
-        x, n_classes = np.c_[self.x, np.ones(len(self.x))], self.loss.n_classes
-        of_classes = np.eye(3) / 3 - 1 / 9 if n_classes == 3 else np.array([[0.25]])
-        hessian = np.kron(x.T @ x / len(x), of_classes)
+        x = np.c_[self.x, np.ones(len(self.x))]
+        outputs = x @ matrix.first_params(np.zeros_like(matrix.constant)).reshape(x.shape[1], -1)
+        shares = softmax(outputs, axis=1) if outputs.shape[1] > 1 else expit(outputs)
+        of_rows = (np.kron(np.outer(row, row), np.diag(p) - np.outer(p, p)) for row, p in zip(x, shares, strict=True))
+        hessian = sum(of_rows) / len(x)
         largest = np.linalg.eigvals(np.array([matrix.solve(row) for row in hessian])).real.max()
         assert 0.01 < schedule(0) * largest < 2.0
 
