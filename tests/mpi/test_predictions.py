@@ -36,7 +36,9 @@ def test_a_rank_decodes_only_its_own_row_groups(session, tmp_path, monkeypatch, 
     monkeypatch.setattr(parquet_files, "MIN_PART_ROWS", 1)
     parts, started = parquet_files.ParquetFiles._parts, []
     monkeypatch.setattr(parquet_files.ParquetFiles, "_parts", lambda *given: (started.append(1), parts(*given))[1])
-    options = argparse.Namespace(run=folder / "run", data=str(folder / "t.parquet"), set=[], command="predict")
+    options = argparse.Namespace(
+        run=folder / "run", data=str(folder / "t.parquet"), set=[], command="predict", allow_failed=False
+    )
     ModelPass(options, "predicting").run(session, found := FirstColumn())
     assert found == table.x.tolist() * session.root
     assert len(started) == max(groups_per_rank, 1)
@@ -56,7 +58,9 @@ def test_a_small_stream_is_unpacked_by_one_rank(session, tmp_path, monkeypatch):
     monkeypatch.setattr(model_pass, "STREAM_BYTES", (folder / "parts" / "1.csv.gz").stat().st_size)
     blocks, started = text_files.TextFiles._blocks, []
     monkeypatch.setattr(text_files.TextFiles, "_blocks", lambda *given: (started.append(given[1]), blocks(*given))[1])
-    options = argparse.Namespace(run=folder / "run", data=str(folder / "parts"), set=[], command="predict")
+    options = argparse.Namespace(
+        run=folder / "run", data=str(folder / "parts"), set=[], command="predict", allow_failed=False
+    )
     ModelPass(options, "predicting").run(session, found := FirstColumn())
     assert sorted(session.comm.allreduce(started)) == [0, 1, 1, 2, 3, 5]
     assert found == table.x.tolist() * session.root
