@@ -27,8 +27,8 @@ def notices(config: RunConfig, n_ranks: int, is_real: bool = False) -> list[str]
         found.append(f"[inject] {' and '.join(effects)}. Remove the table for real training.")
     # A real run prints the notices about its graph in `train`.
     found += slowness_without_effect(config.inject) if is_real else graph_notices(config, n_ranks)
-    if config.model.refit and config.method.kind != "lbfgs":
-        found.append("model.refit needs method.kind = 'lbfgs'. This run does not fit the test rows.")
+    if config.model.refit and config.data.test_fraction and not config.refits:
+        found.append("model.refit needs a method that runs to the optimum. This run does not fit the test rows.")
     copies = config.placement.replication or min(2, n_ranks)
     idle = n_ranks - config.data.n_shards * copies
     if config.data.shards is not None and idle > 0:

@@ -78,8 +78,9 @@ class ModelConfig(Table, frozen=True):
     ``standard_errors``. Gossip, studies, and ``"auto"`` beside given ``rounds`` search on a sample, before their
     rounds."""
     refit: bool | None = None
-    """Score a fit to the training rows on the test rows, and then go on to fit all rows. Default: true.
-    Other methods than ``lbfgs``, simulations and sweeps have one fit, to the training rows."""
+    """Save a fit to all rows, and score another one that lacks the test rows. Default: true for ``lbfgs``,
+    ``goco_exact``, and preconditioned gossip with a tolerance. Other methods, simulations and sweeps have one fit, to
+    the training rows."""
     scaled_penalty: bool | None = None
     """Give each number the penalty that it would have at a standard deviation of 1, so that its unit does not matter.
     Categories, and sparse features that are not from a table, keep theirs. Default: true."""
@@ -290,8 +291,10 @@ class RunConfig(Table, frozen=True):
 
     @property
     def refits(self) -> bool:
-        """Whether the run goes on to fit the test rows too, after it has scored them."""
-        return self.model.refit is not False and self.method.kind == "lbfgs" and self.data.test_fraction > 0.0
+        """Whether the saved model learns from the test rows too. Only a method that runs to the optimum can."""
+        options = self.method
+        converges = options.kind in ("lbfgs", "goco_exact") or (options.preconditioned and bool(options.tolerance))
+        return self.model.refit is not False and converges and self.data.test_fraction > 0.0
 
     @property
     def scales_penalty(self) -> bool:
@@ -304,8 +307,9 @@ class RunConfig(Table, frozen=True):
         if self.method.kind == "goco_exact":  # it ends by itself, and its rounds go on while ranks are stalled
             return ROUNDS_OF_EXACT_GOCO
         n_fits = 1 + FOLDS_OF_SEARCH * FITS_OF_SEARCH if self.searches else self.path.n_fits
+        of_refit = (ROUNDS_OF_SCORE + ROUNDS_OF_FIT) * (self.refits and self.method.kind == "lbfgs")
         of_errors = ROUNDS_OF_ERRORS * bool(self.model.standard_errors)
-        return ROUNDS_OF_FIT * n_fits + (ROUNDS_OF_SCORE + ROUNDS_OF_FIT) * self.refits + of_errors
+        return ROUNDS_OF_FIT * n_fits + of_refit + of_errors
 
     @property
     def lacks_scaling(self) -> bool:

@@ -69,7 +69,8 @@ def decide(given: RunConfig, is_study: bool = False, look: FirstLook | None = No
             from goco_mpi.data.penalty_trial import searched_l2
 
             config = resolve(config)  # a wrong key should not wait for the trial
-            config = config.with_decided({"model.search": False, "model.l2": searched_l2(config)})
+            l2 = searched_l2(with_one_fit(config) if is_study else config)
+            config = config.with_decided({"model.search": False, "model.l2": l2})
     if look is not None:
         config = config.with_decided(_of_columns(config, look))
     config = resolve(_with_open_keys(config, _OF_DATA))

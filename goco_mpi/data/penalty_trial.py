@@ -26,34 +26,39 @@ MIN_SEARCHED_ROWS, MAX_SEARCHED_ROWS, SEARCHED_BYTES = 2000, 100_000, 1 << 28
 def searched_l2(experiment: RunConfig) -> float | None:
     """Return the penalty that ``model.search`` chooses on a sample of the training rows; None if they have no model.
 
-    The penalty keeps its weight beside the summed loss, and so is weaker for all rows than for the sample.
+    The penalty keeps its weight beside the summed loss, and so is weaker for all rows than for the sample. A table that
+    needs no sample gets the folds, and so the penalty, of a run of the default method.
     """
     model = replace(experiment.model, search=True, refit=False, standard_errors=None)
     config = RunConfig(seed=experiment.seed, data=experiment.data, model=model, path=experiment.path)
     try:
-        rows, part = _sample(config)
+        config, rows, part = _sample(config, experiment.refits)
         strength = _search(config, rows)
     except GocoError:  # the run reports it
         return None
     return None if strength is None else float(f"{strength * part:.2g}")
 
 
-def _sample(config: RunConfig) -> tuple[HeldRows, float]:
-    """Return random training rows as one shard, and their part of all training rows."""
+def _sample(config: RunConfig, refits: bool) -> tuple[RunConfig, HeldRows, float]:
+    """Return the experiment of the trial, its rows as one shard, and their part of those that the saved model has."""
     with open_data(config, streaming=True, sample=True) as source:
         if source.split is None:
             config = replace(config, data=replace(config.data, shards=1, partition="in_order"))
         samples = divide(config, source, Ranks())
         n_train, fitting = samples.split.n_train, SEARCHED_BYTES // (source.row_bytes * samples.objective.n_outputs)
         n_rows = min(n_train, int(np.clip(fitting, MIN_SEARCHED_ROWS, MAX_SEARCHED_ROWS)))
+        left_out = source.content.left_out if isinstance(source, ParsedSource) else 0.0
+        if refits and n_rows == n_train and not left_out and source.split is None:
+            config = config.with_keys({"model.refit": True})
+            return config, read(source, divide(config, source, Ranks()), Ranks(), [0], [0]), 1.0
+        n_fitted = n_train + samples.split.n_test * refits
         drawn = np.sort(stream(config.seed, Purpose.SAMPLE).choice(n_train, n_rows, replace=False))
         numbers = select(samples.split.train, drawn)
         weight = float(read_values(source, [numbers], "weights").sum()) if source.has_weights else n_rows
         samples.objective.unit_weight = 1.0 / weight
         split = Split(numbers, slice(0, 0), (slice(0, n_rows),))
         samples = dataclasses.replace(samples, split=split, total_weight=weight)
-        left_out = source.content.left_out if isinstance(source, ParsedSource) else 0.0
-        return read(source, samples, Ranks(), [0], [0]), n_rows / n_train * (1.0 - left_out)
+        return config, read(source, samples, Ranks(), [0], [0]), n_rows / n_fitted * (1.0 - left_out)
 
 
 def _search(config: RunConfig, rows: HeldRows) -> float | None:

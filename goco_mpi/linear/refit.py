@@ -9,7 +9,7 @@ in the choice of its penalty, a test row has the weight 0.
 import copy
 import functools
 from dataclasses import dataclass, replace
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -125,6 +125,14 @@ class HeldOutTest:
         return scores_of(problem.objective, functools.cache(tested), params)
 
 
+class Tested(NamedTuple):
+    """The test rows, the scores on them, and F of the scored model on the training rows, as far as they are known."""
+
+    held_out: HeldOutTest | None = None
+    scores: ModelScores | None = None
+    training_loss: float | None = None
+
+
 @dataclass(eq=False, kw_only=True)
 class RefitState(WithFit):
     """The state of a run that scores and refits, between two iterations.
@@ -214,7 +222,7 @@ def score_and_refit(
         return watch.observe(state)
 
     if state.held_out is None:
-        state = yield from _begun(problem, refit, plan, state)
+        state = yield from with_test_rows(problem, refit, plan, state)
         yield Reached(watch.observe(state))
     held_out, of_fit = cast("HeldOutTest", state.held_out), replace(watch, observe=observe)
 
@@ -234,7 +242,7 @@ def score_and_refit(
     return (yield from minimize(whole, cast("SolverState", state.fit), tolerance, watch=of_fit))
 
 
-def _begun(problem: Problem, refit: RefitPlan, plan: PathPlan | None, state: RefitState) -> Sums[RefitState]:
+def with_test_rows(problem: Problem, refit: RefitPlan, plan: PathPlan | None, state: RefitState) -> Sums[RefitState]:
     """Return the state with its test rows. A short search gets the columns of all rows, which all fits then share."""
     objective, fit = problem.objective, state.fit
     n_classes = 1 if objective.is_regression else max(objective.n_outputs, 2)

@@ -18,9 +18,11 @@ def refit_text(result: Mapping[str, Any]) -> str:
         return ""
     if refit["saved_model"] != ALL_ROWS:
         return "The run stopped before it could fit the test rows too."
+    if refit["scored_model"] is None:
+        return "The saved model was fitted to all rows. It only gets a test score near the optimum."
     if refit["test_score"] is None:
         return "The saved model was fitted to all rows."
-    text = "The test score is of a fit without the test rows. The saved model went on from it to all rows."
+    text = "The test score is of a fit without the test rows. The saved model was fitted to all rows."
     if refit["weights_are_counts"] == "yes":
         return f"{text} The weights are taken for counts, of which the test has a random part."
     doubt = " The weights may be counts, which mislead the score. Set path.weights_are_counts to say whether they are."

@@ -15,7 +15,7 @@ from goco_mpi.core.shard_holders import shard_holders
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.linear.solvers.start import Start
-from goco_mpi.pieces.sums import Sum, Sums, computed_alone
+from goco_mpi.pieces.sums import Computation, Sum, Sums, computed_alone
 from goco_mpi.pieces.terms import Term
 from goco_mpi.protocol.standby.sum_messages import bytes_of_round
 from goco_mpi.simulate.timed import Network, Pacing
@@ -32,14 +32,16 @@ class PreconditionerSetUp:
         Bytes that all ranks together send for the sums, if none is late.
     """
 
-    def __init__(self, layout: Layout, local_objectives: Sequence[LocalObjective], disturbed: bool = False) -> None:
+    def __init__(
+        self, layout: Layout, local_objectives: Sequence[LocalObjective], start: Array, disturbed: bool = False
+    ) -> None:
         self._layout, self._local_objectives = layout, local_objectives
         self._holders = holders = shard_holders(layout.placement)
         self._sums: list[tuple[float, int]] = []
         self.bytes_sent = 0
         problem = layout.contexts(local_objectives)[0].problem
         assert problem is not None  # the models are built in
-        computation = layout.preconditioning(problem)
+        computation = Computation("preconditioner", partial(layout.preconditioning, problem, start))
 
         def add_up(term: Callable[[int], Term]) -> Array:
             total = holders.total(lambda piece: term(holders.shards[piece]))

@@ -236,7 +236,7 @@ def _parameters(
     mixings = [layout.mixing(worker) for worker in range(n_workers)]
     events = [Events(table, len(topology.neighbors(worker))) for worker, table in enumerate(tables)]
     if config.method.preconditioned:
-        both = (PreconditionerSetUp(layout, local_objectives, disturbed) for disturbed in (False, True))
+        both = (PreconditionerSetUp(layout, local_objectives, start, disturbed) for disturbed in (False, True))
         found, other = (
             replay_gossip(sums.method, contexts, mixings, staged(config, sums.schedule), events, start, drawn, starts())
             for sums in both

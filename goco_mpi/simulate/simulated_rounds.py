@@ -104,7 +104,7 @@ class Simulation:
         self.method = self.layout.method
         self.preconditioner_set_up: PreconditionerSetUp | None = None
         if config.method.preconditioned:
-            sums = self.preconditioner_set_up = PreconditionerSetUp(self.layout, self.local_objectives)
+            sums = self.preconditioner_set_up = PreconditionerSetUp(self.layout, self.local_objectives, self.start)
             self.method, self.step_size = sums.method, sums.schedule
         if self._checks is not None and self.layout.checks_gradient(len(self.start)):
             self._checks.safe_step = safe_step(self.method, self.step_size)

@@ -107,6 +107,8 @@ def recorded_experiment(tables: Mapping[str, Any]) -> Tables:
     if not _default_source(found):
         _pop(found, "data.source")
     defaults = _default_source(found) | _defaults(found, edition, _get(found, "method.kind"))
+    if _get(found, "method.kind") != "lbfgs":  # other methods ignored this key
+        model["refit"] = defaults["model.refit"] = False
     _fill_in(found, defaults)
     decided = {key for key, value in defaults.items() if _get(found, key) == value}
     has_no_l2 = model.get("l2") is None or _has_blank_l2(found)  # no trial has filled it in, though a search was asked

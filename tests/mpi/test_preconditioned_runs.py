@@ -37,7 +37,7 @@ def test_a_run_ends_as_its_simulation(session):
 @pytest.mark.mpi(min_size=1)
 def test_two_sums_judge_a_run_as_its_simulation(session, monkeypatch):
     monkeypatch.setattr("goco_mpi.config.layout.MIN_ROWS_WITHOUT_PROOF", 0)
-    monkeypatch.delattr("goco_mpi.mpi.run.remaining_error.assessed")
+    monkeypatch.delattr("goco_mpi.mpi.run.sums_after_rounds.with_exact_sums")
     config = parse_config(SCRIPTED | {"rounds": 3})
     outcome = train_experiment(session, config, Control())
     if outcome is not None:

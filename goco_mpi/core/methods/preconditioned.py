@@ -25,6 +25,7 @@ from goco_mpi.linear.solvers.fixed_preconditioner import (
     at_constant,
     curvature_of_each_shard,
     following_curvature,
+    with_better_start,
 )
 from goco_mpi.pieces.sums import Sums
 
@@ -37,12 +38,15 @@ ROUNDS_PER_AGE = 10
 
 def precondition(
     problem: Problem,
+    start: Array,
     options: MethodOptions,
     placement: Placement,
     encoding_weights: Array,
     late_weight: float = 1.0,
 ) -> Sums[tuple[FixedPreconditioner, StepSchedule]]:
-    """Return the preconditioner and the learning rates; see `step_size.late_weight` for ``late_weight``.
+    """Return the preconditioner and the learning rates. ``start`` is 0, or the parameters of a warm start.
+
+    See `step_size.late_weight` for ``late_weight``.
 
     Raises
     ------
@@ -54,6 +58,7 @@ def precondition(
         matrix, _ = yield from at_constant(problem, spread)
         return matrix, StepSchedule(options.learning_rate * options.learning_rate_scale, options.decay_rounds)
     matrix, expansion = yield from following_curvature(problem, spread)
+    matrix = yield from with_better_start(problem, matrix, start)
     method, whole = method_class(options.kind), matrix.curvature
     is_bound = not problem.objective.is_regression and matrix.followed is None
     is_cautious = method.reaches_optimum or options.late_gradients == "reuse" or options.batch_size is not None

@@ -62,6 +62,8 @@ class FixedPreconditioner:
         The parameters to which the solver has followed the curvature; None if P is that of the constant.
     curvature : float
         An estimate of the largest eigenvalue of P^-1 times the Hessian of F. It is at least 1.
+    keeps_start : bool
+        Whether the rounds may begin at a warm start.
     """
 
     columns: Columns
@@ -69,6 +71,7 @@ class FixedPreconditioner:
     constant: Array
     followed: Array | None = None
     curvature: float = 1.0
+    keeps_start: bool = True
 
     def solve(self, gradient: Array) -> Array:
         """Return P^-1 times a gradient. It is 0 for the columns that are left out."""
@@ -90,12 +93,10 @@ class FixedPreconditioner:
         return np.stack([block.solve(own) for own in np.ascontiguousarray(table.T)], axis=1).reshape(-1)
 
     def first_params(self, params: Array) -> Array:
-        """Return the parameters with which the rounds begin. Far from ``followed``, the steps would be too long."""
-        if self.followed is not None:
-            return self.followed.copy()
-        if params.any():  # no step would change the columns that are left out
+        """Return the parameters with which the rounds begin: those of a warm start, or those at which P was made."""
+        if params.any() and self.keeps_start:  # no step would change the columns that are left out
             return self.columns.params(self.columns.point(params), len(params) // self.columns.n_all)
-        return self.constant.copy()
+        return (self.constant if self.followed is None else self.followed).copy()
 
 
 def at_constant(problem: Problem, spread: float) -> Sums[tuple[FixedPreconditioner, Expansion]]:
@@ -137,6 +138,19 @@ def following_curvature(problem: Problem, spread: float) -> Sums[tuple[FixedPrec
     expansion = Expansion(problem, matrix.columns, expansion.l2, table)
     matrix = replace(matrix, block=(yield from _factorised(expansion, spread)), followed=params)
     return replace(matrix, curvature=(yield from _curvature_of_all(matrix, expansion))), expansion
+
+
+def with_better_start(problem: Problem, matrix: FixedPreconditioner, start: Array) -> Sums[FixedPreconditioner]:
+    """Return P, which keeps a warm start unless that is worse than its own point. There the steps could be too long."""
+    if not start.any():
+        return replace(matrix, keeps_start=matrix.followed is None)
+    points = yield from agreed((start, matrix.first_params(np.zeros_like(start))))
+
+    def losses(shard: int) -> Array:
+        return np.array([problem.objective.loss(params, problem.read(shard)) for params in points])
+
+    warm, own = yield Sum("first losses", losses)
+    return replace(matrix, keeps_start=(yield from agreed(bool(warm <= own))))
 
 
 def _factorised(expansion: Expansion, spread: float) -> Sums[Preconditioner]:

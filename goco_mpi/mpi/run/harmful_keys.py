@@ -12,7 +12,7 @@ RARE_ROWS, MANY_RARE = 10, 0.01
 
 def notify_of_rows(config: RunConfig, rows: HeldRows) -> None:
     """Print a notice if the model needs the test rows."""
-    objective, is_exact = rows.objective, config.method.kind == "lbfgs"
+    objective, is_exact = rows.objective, config.method.kind == "lbfgs" or config.refits
     assert objective is not None
     if config.data.test_fraction and not is_exact and config.path.weights_are_counts is not False:
         weights = rows.train.weights / objective.unit_weight

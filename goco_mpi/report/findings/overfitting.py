@@ -13,7 +13,7 @@ def overfitting(run: Mapping[str, Any]) -> list[Finding]:
         return []
     config = run["config"]
     name, factor = loss_measure(config["model"]["kind"])
-    subject = f"Before the fit to all rows, its {name} was" if "refit" in run["result"] else f"Its {name} is"
+    subject = f"Without the test rows, its {name} was" if "refit" in run["result"] else f"Its {name} is"
     training_loss = found.get("training_loss", run["result"]["loss"])
     text = (
         f"{subject} {factor * found['test_loss']:.3g} on the test data, and at most "

@@ -26,6 +26,7 @@ from goco_mpi.core.minibatches import n_rows
 from goco_mpi.core.received_weights import Given
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.errors import InputError
+from goco_mpi.linear.refit import Tested
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment
 from goco_mpi.mpi.gossip.gossip_connection import connect_gossip
 from goco_mpi.mpi.membership.presence import answers
@@ -43,6 +44,7 @@ from goco_mpi.mpi.run.finish import (
 )
 from goco_mpi.mpi.run.gossip.driver import TimedGradientWork, Transport, drive
 from goco_mpi.mpi.run.gossip.gossip_failures import GossipFailureHandler
+from goco_mpi.mpi.run.gossip.held_out_score import tested, with_test_score
 from goco_mpi.mpi.run.gossip.loss_measures import first_curvature, gradient_dissimilarity
 from goco_mpi.mpi.run.gossip.vector_checkpoints import VectorCheckpoints
 from goco_mpi.mpi.run.loading import spare_in_gossip
@@ -145,8 +147,7 @@ class GossipEngine(Engine):
         if config.method.preconditioned:
             from goco_mpi.mpi.run.gossip.preconditioner_set_up import PreconditionerSetUp
 
-            is_new = self.resumed_from is None
-            sums = PreconditionerSetUp(session, graph, layout, self.on_time.late, self.transport, is_new)
+            sums = PreconditionerSetUp(session, graph, layout, self.on_time.late, self.transport, self._requests)
             self.transport, method, self.step_size = sums, sums.method, sums.step_size
             observers.append(sums)
         late_gradients = config.method.late_gradients
@@ -204,14 +205,20 @@ class GossipEngine(Engine):
         stopped_by, last_round = self._agree_on_end(ends)
         evaluation = Evaluation(self, ends, stopped_by, last_round, scratch)
         found = self._assess(evaluation)
+        test = tested(self, evaluation, found) if self.config.refits else Tested()
         if (outcome := evaluation.outcome) is None:
             return None
         if self.rank.tally is not None:
             outcome = _with_bias(self.layout, outcome, ends, evaluation.given)
-        return with_verdict(self.config, replace(outcome, gradient_dissimilarity=self._dissimilarity), found)
+        return with_verdict(self.config, self._with_facts(outcome, test), found)
 
     def provisional(self, outcome: Outcome) -> Outcome:
         """See `Engine`."""
+        return self._with_facts(outcome, Tested())
+
+    def _with_facts(self, outcome: Outcome, test: Tested) -> Outcome:
+        if self.config.refits and isinstance(local := self.problem.local, RowObjective):
+            outcome = with_test_score(outcome, local.objective, test)
         return replace(outcome, gradient_dissimilarity=self._dissimilarity)
 
     def _agree_on_end(self, ends: Sequence[RankEnd]) -> tuple[str, int]:

@@ -3,7 +3,9 @@
 import time
 from collections.abc import Callable, Collection
 from dataclasses import replace
-from typing import Any
+from typing import Any, cast
+
+import numpy as np
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.methods.preconditioned import Preconditioned
@@ -11,16 +13,22 @@ from goco_mpi.core.shard_holders import shard_holders
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.errors import InputError
 from goco_mpi.linear.problem import Problem
+from goco_mpi.linear.solvers.fixed_preconditioner import FixedPreconditioner
 from goco_mpi.mpi.gossip.gossip_transport import GossipTransport
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.run.gossip.driver import Transport
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import ANSWER_EVERY_S, SumDriver
 from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.stop.stop_requests import StopRequests
+from goco_mpi.pieces.sums import Computation, Sum, Sums, agreed
 from goco_mpi.protocol.actions import ComputePiece
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds
+
+SUMS_PER_LOOK = 12
+"""Sums after which the ranks agree on whether they were asked to stop. Most set-ups have fewer."""
 
 
 class PreconditionerSetUp(Observer):
@@ -39,8 +47,8 @@ class PreconditionerSetUp(Observer):
     late : collection of int
         The ranks that were late in the loading.
     gossip : Transport
-    is_new : bool
-        Whether the run is not resumed, so that its parameters are moved to the first ones of the method.
+    requests : StopRequests or None
+        A request ends the sums, and the run before its next round.
 
     Attributes
     ----------
@@ -54,10 +62,10 @@ class PreconditionerSetUp(Observer):
         layout: Layout,
         late: Collection[int],
         gossip: Transport,
-        is_new: bool,
+        requests: StopRequests | None,
     ) -> None:
         self.method = Preconditioned(layout.method)
-        self._session, self._layout, self._gossip, self._is_new = session, layout, gossip, is_new
+        self._session, self._layout, self._gossip, self._requests = session, layout, gossip, requests
         self._holders = shard_holders(layout.placement).on_hosts(session.hosts)
         self._driver = SumDriver(session, self._holders, comm=comm)
         self._driver.rules.sums.expect_late(late)
@@ -65,7 +73,7 @@ class PreconditionerSetUp(Observer):
         self._schedule = StepSchedule(1.0)
         self._error: InputError | None = None
         self._counting: RankRounds | None = None
-        self._has_followed = False
+        self._has_begun = False
 
     def step_size(self, round_: int) -> float:
         """Return the learning rate of a round."""
@@ -77,7 +85,10 @@ class PreconditionerSetUp(Observer):
         layout, holders, problem = self._layout, self._holders, replace(rank.context).terms
         assert isinstance(problem, Problem)  # a copy, whose memory is freed again; custom objectives are refused before
         assert isinstance(rank, RankRounds)  # only gossip has a preconditioner
-        computation = layout.preconditioning(problem)
+        start = np.zeros_like(rank.params) if self._has_begun else rank.params.copy()  # the same on all ranks
+        computation = Computation(
+            "preconditioner", lambda: self._unless_stopped(layout.preconditioning(problem, start))
+        )
         stragglers = layout.stragglers.for_one_copy(float(layout.placement.replication.mean()))
 
         def compute(action: ComputePiece) -> None:
@@ -86,15 +97,12 @@ class PreconditionerSetUp(Observer):
             self._driver.compute(action, lambda piece: computation.term(holders.shards[piece]), duration_s)
 
         try:
-            self.method.matrix, self._schedule = self._driver.run(computation, compute)
+            found = self._driver.run(computation, compute)
         except InputError as error:  # all ranks have the same one
             self._error = error
             rank.cancel(None)
         else:
-            has_followed = self.method.matrix.followed is not None
-            if self._is_new or (has_followed and not self._has_followed):  # its steps are too long for other parameters
-                rank.restart()
-            self._has_followed = has_followed
+            self._begin(rank, found)
         finally:
             self._driver.stop_answering()
         rank.set_up_s = time.perf_counter() - began_s
@@ -102,13 +110,36 @@ class PreconditionerSetUp(Observer):
         self._counting = None if rank.set_up_bytes else rank
         self._count()
 
+    def _unless_stopped[T](self, sums: Sums[T]) -> Sums[T | str]:
+        """Return the result of some sums, or the reason of a request to stop."""
+        answer, n_sums = None, 0
+        while True:
+            try:
+                request = sums.send(answer)
+            except StopIteration as end:
+                return cast("T", end.value)
+            if isinstance(request, Sum) and (n_sums := n_sums + 1) % SUMS_PER_LOOK == 0:
+                own = None if self._requests is None else self._requests.pending(time.perf_counter())
+                if (reason := (yield from agreed(own, is_own=True))) is not None:
+                    return reason
+            answer = yield request
+
+    def _begin(self, rank: RankRounds, found: tuple[FixedPreconditioner, StepSchedule] | str) -> None:
+        if isinstance(found, str):
+            rank.cancel(found)
+            return
+        self.method.matrix, self._schedule = found
+        if not self._has_begun and not (rank.round and self.method.matrix.keeps_start):
+            rank.restart()
+        self._has_begun = True
+
     def state_dict(self) -> dict[str, Any]:
-        """Return whether the rounds have begun at `FixedPreconditioner.followed`."""
-        return {"has_followed": self._has_followed}
+        """Return whether the parameters are those of rounds with this preconditioner."""
+        return {"has_begun": self._has_begun}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Restore what `state_dict` returned."""
-        self._has_followed = state.get("has_followed", False)
+        self._has_begun = state.get("has_begun", False)
 
     def _count(self) -> None:
         if self._counting is not None:

@@ -2,24 +2,16 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
 from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.linear.model_scores import ModelScores
 from goco_mpi.linear.problem import Problem
-from goco_mpi.linear.refit import HeldOutTest, RefitState
+from goco_mpi.linear.refit import HeldOutTest, RefitState, Tested
 from goco_mpi.mpi.run.engine import Engine
 from goco_mpi.mpi.run.evaluate import summed
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.outcome import ALL_ROWS, SEARCH_ROWS, TRAINING_ROWS, Outcome
-
-
-class Tested(NamedTuple):
-    """The part of a `RefitState` that the record needs."""
-
-    held_out: HeldOutTest | None
-    scores: ModelScores | None
-    training_loss: float | None
 
 
 def tested(rank: SumRounds) -> Tested:
