@@ -10,8 +10,11 @@ from goco_mpi import train
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core import topology
 from goco_mpi.errors import InputError
+from goco_mpi.mpi.run.gossip.preconditioner_set_up import SUMS_PER_LOOK, PreconditionerSetUp
 from goco_mpi.mpi.run.setup import Control
 from goco_mpi.mpi.run.training import train_experiment
+from goco_mpi.mpi.stop.stop_requests import StopRequests
+from goco_mpi.pieces.sums import Computation
 from goco_mpi.record.run_directory import read_params, read_run
 from goco_mpi.simulate.replay_run import replay
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
@@ -138,3 +141,39 @@ def test_bytes_include_the_set_up_once_after_resuming(session, tmp_path):
     assert sum(before) > 4 * len(first.x) ** 2 / 2
     assert all(0 < late <= early for early, late in zip(before, after, strict=True))
     assert resumed.history[-1]["bytes_sent"] == pytest.approx(np.mean([row["bytes_sent"] for row in resumed.ranks]))
+
+
+def separable(session, tmp_path):
+    """Return an experiment whose set-up follows the curvature."""
+    path, x = session.comm.bcast(tmp_path) / "rows.npz", np.random.default_rng(0).standard_normal((300, 3))
+    session.from_root(lambda: np.savez(path, features=x, targets=1 * (x.sum(axis=1) > 0.0)))
+    method = {"kind": "goco", "gradient_deadline_s": INF, "message_deadline_s": INF}
+    return {"data": {"source": str(path), "test_fraction": 0.0}, "model": {"l2": 1e-6}, "method": method}
+
+
+@pytest.mark.mpi(min_size=1)
+def test_a_stop_ends_the_set_up_and_the_run_resumes(session, tmp_path, monkeypatch):
+    tables, out, sums = separable(session, tmp_path), session.comm.bcast(tmp_path) / "run", []
+    with monkeypatch.context() as patch:
+        start, answer = PreconditionerSetUp.start, Computation.answer
+
+        def stopped_start(set_up, rank):
+            patch.setattr(StopRequests, "pending", lambda *_: "signal")
+            patch.setattr(Computation, "answer", lambda one, value: (sums.append(one.n_sums), answer(one, value))[1])
+            start(set_up, rank)
+
+        patch.setattr(PreconditionerSetUp, "start", stopped_start)
+        assert train(tables, out=out).exit_code == 3
+    assert max(sums) < SUMS_PER_LOOK
+    assert train(tables, out=out, resume=True).converged
+
+
+@pytest.mark.mpi(min_size=1)
+@pytest.mark.parametrize("is_good", [True, False])
+def test_a_warm_start_is_kept_if_it_is_better(session, tmp_path, is_good):
+    tables, out = separable(session, tmp_path), session.comm.bcast(tmp_path) / "first"
+    first = train({**tables, "model": {"l2": 1e-6 if is_good else 1.0}, "method": {}}, out=out)
+    tiny_steps = {**tables, "rounds": 1, "method": tables["method"] | {"learning_rate_scale": 1e-9}}
+    found = train(tiny_steps, warm_start=out)
+    assert np.allclose(found.x, first.x, rtol=1e-6) == is_good
+    assert found.fun < 0.1

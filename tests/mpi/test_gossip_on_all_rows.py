@@ -1,0 +1,64 @@
+"""Gossip that runs to the optimum saves a fit to all rows, and scores one without the test rows."""
+
+import numpy as np
+import pandas as pd
+import pytest
+from sklearn.linear_model import Ridge
+from sklearn.metrics import r2_score
+from whole_runs import INF
+
+from goco_mpi import load_model, train
+from goco_mpi.record.run_directory import read_run
+
+pytestmark = pytest.mark.mpi(min_size=1)
+N_ROWS, N_EARLY, L2 = 500, 400, 1e-3
+WAITING = {"gradient_deadline_s": INF, "message_deadline_s": INF}
+FEATURES = ["day", "x", "late"]
+
+
+@pytest.fixture
+def table():
+    """Return rows whose last fifth, the test rows by time, alone show an effect."""
+    rng = np.random.default_rng(0)
+    day, x = np.arange(N_ROWS), rng.standard_normal(N_ROWS)
+    late = (day >= N_EARLY) * rng.standard_normal(N_ROWS)
+    return pd.DataFrame({"day": day, "x": x, "late": late, "y": x + 2.0 * late + 0.3 * rng.standard_normal(N_ROWS)})
+
+
+@pytest.fixture
+def run(session, tmp_path, table):
+    folder = session.comm.bcast(tmp_path)
+    session.from_root(lambda: table.to_csv(folder / "t.csv", index=False))
+
+    def trained(method, model=None, **tables):
+        data = {"source": str(folder / "t.csv"), "target": "y", "time": "day", "numbers": FEATURES}
+        model = {"l2": L2, "scaled_penalty": False, **(model or {})}
+        return train({"data": data, "model": model, "method": method, **tables}, out=folder / "run"), folder / "run"
+
+    return trained
+
+
+def ridge(rows):
+    return Ridge(alpha=L2 * len(rows)).fit(rows[FEATURES], rows.y)
+
+
+@pytest.mark.parametrize("method", [{"kind": "goco", **WAITING}, {"kind": "goco_exact"}], ids=["goco", "goco_exact"])
+def test_the_saved_model_has_the_test_rows_and_the_score_has_not(run, table, method):
+    result, out = run(method)
+    expected = ridge(table).predict(table[FEATURES])
+    np.testing.assert_allclose(load_model(out).predict(table[FEATURES]), expected, atol=0.03)
+    later = table[N_EARLY:]
+    assert result.test_score == pytest.approx(r2_score(later.y, ridge(table[:N_EARLY]).predict(later[FEATURES])))
+    assert result.test_score < 0.5
+
+
+def test_one_fit_lacks_the_test_rows(run, table):
+    _, out = run({"kind": "goco", **WAITING}, {"refit": False})
+    expected = ridge(table[:N_EARLY]).predict(table[FEATURES])
+    np.testing.assert_allclose(load_model(out).predict(table[FEATURES]), expected, atol=0.05)
+
+
+def test_gossip_far_from_the_optimum_gets_no_score_of_the_optimum(run):
+    result, out = run({"kind": "goco", "learning_rate_scale": 0.01, **WAITING}, rounds=2)
+    assert result.test_score is None
+    assert read_run(out).run["result"]["refit"]["saved_model"] == "all_rows"
