@@ -37,7 +37,7 @@ from goco_mpi.core.table import (
 )
 from goco_mpi.linear import objectives
 
-ROUNDS_OF_EXACT_GOCO, ROUNDS_OF_FIT, ROUNDS_OF_SCORE = 1000, 200, 30
+ROUNDS_OF_GOSSIP, ROUNDS_OF_FIT, ROUNDS_OF_SCORE = 1000, 200, 30
 ROUNDS_OF_ERRORS = 100
 """Rounds for the sums of the standard errors, which are repeated until they have left out all separated rows."""
 FITS_OF_SEARCH, FOLDS_OF_SEARCH = 16, 10
@@ -249,8 +249,9 @@ class RunConfig(Table, frozen=True):
     seed: Annotated[int, unit(""), msgspec.Meta(ge=0, le=2**63 - 1)] = 0
     """Determines everything random: data, partition, graph, placement, injected slowness, minibatches."""
     rounds: Annotated[Rounds, msgspec.Meta(ge=1, le=2**31 - 1)] = ROUNDS_OF_FIT
-    """Number of rounds, unless [stop] or ``method.tolerance`` ends the run earlier. For ``goco_exact`` the default is
-    1000. A run with several fits has 200 for each that it may need. ``model.standard_errors`` add 100."""
+    """Number of rounds, unless [stop] or ``method.tolerance`` ends the run earlier. For ``goco_exact``, and for
+    preconditioned gossip with a tolerance, the default is 1000. A run with several fits has 200 for each that it may
+    need. ``model.standard_errors`` add 100."""
     data: DataConfig = DataConfig()
     model: ModelConfig = ModelConfig()
     path: PathConfig = PathConfig()
@@ -290,10 +291,14 @@ class RunConfig(Table, frozen=True):
         return self.model.search is True and self.method.kind == "lbfgs"
 
     @property
+    def gossips_to_optimum(self) -> bool:
+        """Whether the method is gossip that ends by itself near the optimum."""
+        return self.method.kind == "goco_exact" or (self.method.preconditioned and self.method.tolerance is not None)
+
+    @property
     def refits(self) -> bool:
         """Whether the saved model learns from the test rows too. Only a method that runs to the optimum can."""
-        options = self.method
-        converges = options.kind in ("lbfgs", "goco_exact") or (options.preconditioned and bool(options.tolerance))
+        converges = self.method.kind == "lbfgs" or self.gossips_to_optimum
         return self.model.refit is not False and converges and self.data.test_fraction > 0.0
 
     @property
@@ -304,10 +309,10 @@ class RunConfig(Table, frozen=True):
     @property
     def default_rounds(self) -> int:
         """The rounds of a checked experiment that does not give them."""
-        if self.method.kind == "goco_exact":  # it ends by itself, and its rounds go on while ranks are stalled
-            return ROUNDS_OF_EXACT_GOCO
+        if self.gossips_to_optimum:  # it ends by itself, and its rounds go on while ranks are stalled
+            return ROUNDS_OF_GOSSIP
         n_fits = 1 + FOLDS_OF_SEARCH * FITS_OF_SEARCH if self.searches else self.path.n_fits
-        of_refit = (ROUNDS_OF_SCORE + ROUNDS_OF_FIT) * (self.refits and self.method.kind == "lbfgs")
+        of_refit = (ROUNDS_OF_SCORE + ROUNDS_OF_FIT) * self.refits
         of_errors = ROUNDS_OF_ERRORS * bool(self.model.standard_errors)
         return ROUNDS_OF_FIT * n_fits + of_refit + of_errors
 

@@ -36,7 +36,7 @@ def searched_l2(experiment: RunConfig) -> float | None:
         strength = _search(config, rows)
     except GocoError:  # the run reports it
         return None
-    return None if strength is None else float(f"{strength * part:.2g}")
+    return None if strength is None else float(f"{strength * part:.3g}")
 
 
 def _sample(config: RunConfig, refits: bool) -> tuple[RunConfig, HeldRows, float]:

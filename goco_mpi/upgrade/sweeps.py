@@ -65,8 +65,8 @@ def possible_rules(records: Iterable[Mapping[str, Any]]) -> list[list[Rules]]:
 def member_tables(given: Mapping[str, Any], rules: Rules, method_keys: Container[str] = ()) -> Tables:
     """Return the tables of a member, for `given_experiment`. Old keys in the sweep file overrule the ``rules``."""
     found = without_search({"edition": rules.edition, **given})
-    if "preconditioned" in method_keys:  # gossip was plain by default
-        found["method"] = {"preconditioned": False, **found.get("method", {})}
+    if "preconditioned" in method_keys:  # gossip was plain by default, and had fewer rounds
+        found = {"rounds": 200, **found, "method": {"preconditioned": False, **found.get("method", {})}}
     if isinstance(data := found.setdefault("data", {}), dict):
         if (options := given_options(given)) is None:
             options = [name for name in rules.options if name != _STRICT]

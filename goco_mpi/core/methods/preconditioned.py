@@ -29,9 +29,12 @@ from goco_mpi.linear.solvers.fixed_preconditioner import (
 )
 from goco_mpi.pieces.sums import Sums
 
-CLASSIFICATION_RATE, CLASSIFICATION_DECAY = 1.9, 200.0
-"""The first learning rate, and the limit of round times learning rate. The curvature falls far below that of P."""
-REGRESSION_DECAY = 30.0
+CLASSIFICATION_RATE = 1.9
+"""The first learning rate of a classifier, whose curvature is below that of P."""
+FOLLOWED_RATE = 0.25
+"""Factor on the learning rate near the optimum, where long steps would only add noise."""
+DECAY = 30.0
+"""The limit of round times learning rate."""
 ROUNDS_PER_AGE = 10
 """Rounds after which a neighbour's parameters may be one round older than the worker's own."""
 
@@ -70,9 +73,9 @@ def precondition(
         excess = weights * np.maximum((yield curvature_of_each_shard(matrix, expansion)) - whole, 0.0)
         of_ranks = float((whole * weights.sum(axis=1) + np.linalg.norm(excess, axis=1)).max())
         curvature = max(whole, of_ranks / step_size.STABLE) * (2.0 if is_cautious else 1.0)
-    decay = CLASSIFICATION_DECAY if is_bound and options.batch_size is None else REGRESSION_DECAY
-    tau = None if method.reaches_optimum else max(float(round(decay * curvature)), 1.0)
-    first = step_size.from_curvature(curvature, options.learning_rate_scale)
+    tau = None if method.reaches_optimum else max(float(round(DECAY * curvature)), 1.0)
+    scale = options.learning_rate_scale * (1.0 if matrix.followed is None or method.reaches_optimum else FOLLOWED_RATE)
+    first = step_size.from_curvature(curvature, scale)
     return matrix, StepSchedule(first, options.decay_rounds or tau)
 
 

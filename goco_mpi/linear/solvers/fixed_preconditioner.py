@@ -42,7 +42,9 @@ TRIAL_STEPS, TRIAL_ROWS_PER_PARAMETER, LEAST_TRIAL_ROWS = 10, 512, 20_000
 """The length of the trial, and the size of its sample."""
 STALLED = 0.3
 """Gain of the trial's last step, relative to the allowed error, from which gossip would need hundreds of rounds."""
-SETTLED, MAX_PASSES = 0.1, 60
+EXACT_FIT = 1e-3
+"""Loss, relative to that of the constant, below which the noise of gossip's first steps would take as long to fade."""
+SETTLED, MAX_PASSES = 0.01, 100
 """The tolerance at which the curvature has settled, and the most gradients that the solver takes for that."""
 
 
@@ -187,7 +189,10 @@ def _for_rare_columns(expansion: Expansion, spread: float) -> Sums[Array]:
 
 
 def _stalls(problem: Problem, matrix: FixedPreconditioner) -> Sums[bool]:
-    """Return whether some exact steps with P overshoot, or are still far from their end. Many rows are sampled."""
+    """Return whether some exact steps with P overshoot, fit exactly, or are still far from their end.
+
+    Many rows are sampled.
+    """
     objective, columns = problem.objective, matrix.columns
     penalty = objective.penalty.of_columns(columns.used, objective.n_outputs).l2
     n_rows = max(TRIAL_ROWS_PER_PARAMETER * len(penalty), LEAST_TRIAL_ROWS)
@@ -199,10 +204,11 @@ def _stalls(problem: Problem, matrix: FixedPreconditioner) -> Sums[bool]:
         losses.append(float(total[-1] + 0.5 * point @ (penalty * point)))
         step = matrix.solve_at_point(gradient) / matrix.curvature
         is_near = gradient @ step <= STALLED * allowed_error(DEFAULT_TOLERANCE, losses[-1], losses[0])
-        overshoots = not losses[-1] <= min(losses)
-        point, is_near, overshoots = yield from agreed((point - step, bool(is_near), overshoots))
-        if is_near or overshoots:
-            return not is_near
+        overshoots = not (is_near or losses[-1] <= min(losses))
+        is_hard = overshoots or losses[-1] < EXACT_FIT * losses[0]
+        point, is_near, is_hard = yield from agreed((point - step, bool(is_near), is_hard))
+        if is_near or is_hard:
+            return is_hard
     return True
 
 
