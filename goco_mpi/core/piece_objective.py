@@ -8,6 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.core.control_variates import ControlVariates
 from goco_mpi.core.local_objective import RowObjective, drawn_rows
 from goco_mpi.linear.objectives import Objective, WeightedRows
 
@@ -41,6 +42,7 @@ class PieceObjective(RowObjective):
         self.objective, self.n_params, self.quadratic = objective, objective.n_params, objective.quadratic
         self.sizes, self.n_shards, self.n_rows, self.weights = sizes, len(sizes), sum(sizes), weights
         self._rows, self._n_all_shards, self.test = rows, n_all_shards, test
+        self.control_variates = ControlVariates()
         self._owned: list[int] = []
         self._batches: list[WeightedRows] = []
 
@@ -82,6 +84,7 @@ class PieceObjective(RowObjective):
             rows = self._as_term(self._batches[place]) if self._batches else self.rows_of(place)
             yield from self.objective.gradient_blocks(params, rows, part)
             out += self.weights[place] * self._n_all_shards * part
+        self.control_variates.subtract(out, self.weights, shard)
 
     def owned_gradients(self, params: Array) -> Iterator[Array]:
         """See `RowObjective`."""

@@ -39,7 +39,8 @@ class PreconditionerSetUp:
         self._holders = holders = shard_holders(layout.placement)
         self._sums: list[tuple[float, int]] = []
         self.bytes_sent = 0
-        problem = layout.contexts(local_objectives)[0].problem
+        contexts = layout.contexts(local_objectives)
+        problem = contexts[0].problem
         assert problem is not None  # the models are built in
         computation = Computation("preconditioner", partial(layout.preconditioning, problem, start))
 
@@ -50,7 +51,10 @@ class PreconditionerSetUp:
             return np.nextafter(total, total * np.resize([0.0, 2.0], total.size)) if disturbed else total
 
         self.method = Preconditioned(layout.method)
-        self.method.matrix, self.schedule = computed_alone(computation, add_up)
+        found = computed_alone(computation, add_up)
+        self.method.matrix, self.schedule = found.matrix, found.schedule
+        for context in contexts:
+            found.correct_gradients(context)
 
     def seconds(self, stragglers: StragglerModel, cost: CostModel) -> float:
         """Return the simulated time after which half of the ranks have all sums."""

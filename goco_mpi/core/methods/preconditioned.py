@@ -6,13 +6,15 @@ That is the same method in the variables P^(1/2) x. All ranks share one P
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 
 from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core import step_size
+from goco_mpi.core.control_variates import Anchor, anchor_at
+from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext, Wrapper
 from goco_mpi.core.methods.options import MethodOptions
@@ -31,12 +33,23 @@ from goco_mpi.pieces.sums import Sums
 
 CLASSIFICATION_RATE = 1.9
 """The first learning rate of a classifier, whose curvature is below that of P."""
-FOLLOWED_RATE = 0.25
-"""Factor on the learning rate near the optimum, where long steps would only add noise."""
 DECAY = 30.0
 """The limit of round times learning rate."""
 ROUNDS_PER_AGE = 10
 """Rounds after which a neighbour's parameters may be one round older than the worker's own."""
+
+
+class SetUp(NamedTuple):
+    """The preconditioner, the learning rates, and for gossip with a tolerance perhaps an anchor."""
+
+    matrix: FixedPreconditioner
+    schedule: StepSchedule
+    anchor: Anchor | None = None
+
+    def correct_gradients(self, context: WorkerContext) -> None:
+        """Give the local objective of a worker the control variates of the anchor."""
+        local, problem = cast("RowObjective", context.local), cast("Problem", context.terms)
+        local.control_variates.measure(self.anchor, problem, context.shards)
 
 
 def precondition(
@@ -46,7 +59,7 @@ def precondition(
     placement: Placement,
     encoding_weights: Array,
     late_weight: float = 1.0,
-) -> Sums[tuple[FixedPreconditioner, StepSchedule]]:
+) -> Sums[SetUp]:
     """Return the preconditioner and the learning rates. ``start`` is 0, or the parameters of a warm start.
 
     See `step_size.late_weight` for ``late_weight``.
@@ -59,7 +72,7 @@ def precondition(
     spread = placement.n_workers / float(placement.replication.mean())
     if options.learning_rate is not None:
         matrix, _ = yield from at_constant(problem, spread)
-        return matrix, StepSchedule(options.learning_rate * options.learning_rate_scale, options.decay_rounds)
+        return SetUp(matrix, StepSchedule(options.learning_rate * options.learning_rate_scale, options.decay_rounds))
     matrix, expansion = yield from following_curvature(problem, spread)
     matrix = yield from with_better_start(problem, matrix, start)
     method, whole = method_class(options.kind), matrix.curvature
@@ -74,9 +87,12 @@ def precondition(
         of_ranks = float((whole * weights.sum(axis=1) + np.linalg.norm(excess, axis=1)).max())
         curvature = max(whole, of_ranks / step_size.STABLE) * (2.0 if is_cautious else 1.0)
     tau = None if method.reaches_optimum else max(float(round(DECAY * curvature)), 1.0)
-    scale = options.learning_rate_scale * (1.0 if matrix.followed is None or method.reaches_optimum else FOLLOWED_RATE)
-    first = step_size.from_curvature(curvature, scale)
-    return matrix, StepSchedule(first, options.decay_rounds or tau)
+    first = step_size.from_curvature(curvature, options.learning_rate_scale)
+    schedule = StepSchedule(first, options.decay_rounds or tau)
+    near = matrix.tried if matrix.followed is None else matrix.followed
+    if near is None or options.tolerance is None or method.reaches_optimum:
+        return SetUp(matrix, schedule)
+    return SetUp(matrix, schedule, (yield from anchor_at(problem, near)))
 
 
 def safe_step(method: Method[Any], step_size: Callable[[int], float]) -> Callable[[Array], Array] | None:

@@ -62,6 +62,8 @@ class FixedPreconditioner:
         The best model with only intercepts.
     followed : ndarray of shape (n_params,), or None
         The parameters to which the solver has followed the curvature; None if P is that of the constant.
+    tried : ndarray of shape (n_params,), or None
+        Otherwise the end of the trial steps, if they have read all rows.
     curvature : float
         An estimate of the largest eigenvalue of P^-1 times the Hessian of F. It is at least 1.
     keeps_start : bool
@@ -72,6 +74,7 @@ class FixedPreconditioner:
     block: Preconditioner
     constant: Array
     followed: Array | None = None
+    tried: Array | None = None
     curvature: float = 1.0
     keeps_start: bool = True
 
@@ -127,8 +130,9 @@ def following_curvature(problem: Problem, spread: float) -> Sums[tuple[FixedPrec
     """Return `at_constant` with its largest curvature, or a later P if its steps stall."""
     matrix, expansion = yield from at_constant(problem, spread)
     matrix = replace(matrix, curvature=(yield from _curvature_of_all(matrix, expansion)))
-    if not (yield from _stalls(problem, matrix)):
-        return matrix, expansion
+    stalls, tried = yield from _trial(problem, matrix)
+    if not stalls:
+        return replace(matrix, tried=tried), expansion
 
     solver: SolverState = Start(np.zeros_like(matrix.constant))
     while solver.ending is None and solver.n_passes < MAX_PASSES:
@@ -188,10 +192,10 @@ def _for_rare_columns(expansion: Expansion, spread: float) -> Sums[Array]:
     return np.asarray(units * totals[:-1] * (spread * (shares[:-1] - shares[-1]) - 1.0))
 
 
-def _stalls(problem: Problem, matrix: FixedPreconditioner) -> Sums[bool]:
+def _trial(problem: Problem, matrix: FixedPreconditioner) -> Sums[tuple[bool, Array | None]]:
     """Return whether some exact steps with P overshoot, fit exactly, or are still far from their end.
 
-    Many rows are sampled.
+    Also return where they end, unless the rows are so many that the steps only read a sample.
     """
     objective, columns = problem.objective, matrix.columns
     penalty = objective.penalty.of_columns(columns.used, objective.n_outputs).l2
@@ -208,8 +212,11 @@ def _stalls(problem: Problem, matrix: FixedPreconditioner) -> Sums[bool]:
         is_hard = overshoots or losses[-1] < EXACT_FIT * losses[0]
         point, is_near, is_hard = yield from agreed((point - step, bool(is_near), is_hard))
         if is_near or is_hard:
-            return is_hard
-    return True
+            break
+    else:
+        return True, None
+    params = yield from agreed(columns.params(point, objective.n_outputs))
+    return is_hard, params if fraction == 1.0 else None
 
 
 def _curvature_of_all(matrix: FixedPreconditioner, expansion: Expansion) -> Sums[float]:

@@ -8,12 +8,11 @@ from typing import Any, cast
 import numpy as np
 
 from goco_mpi.config.layout import Layout
-from goco_mpi.core.methods.preconditioned import Preconditioned
+from goco_mpi.core.methods.preconditioned import Preconditioned, SetUp
 from goco_mpi.core.shard_holders import shard_holders
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.errors import InputError
 from goco_mpi.linear.problem import Problem
-from goco_mpi.linear.solvers.fixed_preconditioner import FixedPreconditioner
 from goco_mpi.mpi.gossip.gossip_transport import GossipTransport
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.run.gossip.driver import Transport
@@ -124,11 +123,12 @@ class PreconditionerSetUp(Observer):
                     return reason
             answer = yield request
 
-    def _begin(self, rank: RankRounds, found: tuple[FixedPreconditioner, StepSchedule] | str) -> None:
+    def _begin(self, rank: RankRounds, found: SetUp | str) -> None:
         if isinstance(found, str):
             rank.cancel(found)
             return
-        self.method.matrix, self._schedule = found
+        self.method.matrix, self._schedule = found.matrix, found.schedule
+        found.correct_gradients(rank.context)
         if not self._has_begun and not (rank.round and self.method.matrix.keeps_start):
             rank.restart()
         self._has_begun = True
