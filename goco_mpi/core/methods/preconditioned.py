@@ -31,7 +31,7 @@ from goco_mpi.linear.solvers.fixed_preconditioner import (
 )
 from goco_mpi.pieces.sums import Sums
 
-CLASSIFICATION_RATE = 1.9
+CLASSIFICATION_RATE = 1.3
 """The first learning rate of a classifier, whose curvature is below that of P."""
 DECAY = 30.0
 """The limit of round times learning rate."""

@@ -63,7 +63,7 @@ class FixedPreconditioner:
     followed : ndarray of shape (n_params,), or None
         The parameters to which the solver has followed the curvature; None if P is that of the constant.
     tried : ndarray of shape (n_params,), or None
-        Otherwise the end of the trial steps, if they have read all rows.
+        The end of the trial steps, if they did not stall.
     curvature : float
         An estimate of the largest eigenvalue of P^-1 times the Hessian of F. It is at least 1.
     keeps_start : bool
@@ -192,10 +192,10 @@ def _for_rare_columns(expansion: Expansion, spread: float) -> Sums[Array]:
     return np.asarray(units * totals[:-1] * (spread * (shares[:-1] - shares[-1]) - 1.0))
 
 
-def _trial(problem: Problem, matrix: FixedPreconditioner) -> Sums[tuple[bool, Array | None]]:
+def _trial(problem: Problem, matrix: FixedPreconditioner) -> Sums[tuple[bool, Array]]:
     """Return whether some exact steps with P overshoot, fit exactly, or are still far from their end.
 
-    Also return where they end, unless the rows are so many that the steps only read a sample.
+    Also return where they end. Many rows are sampled.
     """
     objective, columns = problem.objective, matrix.columns
     penalty = objective.penalty.of_columns(columns.used, objective.n_outputs).l2
@@ -213,10 +213,7 @@ def _trial(problem: Problem, matrix: FixedPreconditioner) -> Sums[tuple[bool, Ar
         point, is_near, is_hard = yield from agreed((point - step, bool(is_near), is_hard))
         if is_near or is_hard:
             break
-    else:
-        return True, None
-    params = yield from agreed(columns.params(point, objective.n_outputs))
-    return is_hard, params if fraction == 1.0 else None
+    return is_hard or not is_near, (yield from agreed(columns.params(point, objective.n_outputs)))
 
 
 def _curvature_of_all(matrix: FixedPreconditioner, expansion: Expansion) -> Sums[float]:
