@@ -71,7 +71,7 @@ def test_comments_of_init_hold_in_its_run(goco, kind, n_rows):
     assert ("no L2 penalty" in text) == (result["penalty"]["l2"] == 0.0)
     assert ("default: 1 / rows" in text) == (result["penalty"]["l2"] == 1 / n_rows)
     assert ("search = true" in text) == ("path" in result)
-    assert "learns from these rows too" in text and "The saved model went on from it to all rows" in said
+    assert "learns from these rows too" in text and "The saved model was fitted to all rows" in said
 
 
 @pytest.mark.parametrize("method", ["goco", "goco_exact"])

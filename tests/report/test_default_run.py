@@ -176,7 +176,7 @@ def test_score_is_attributed_to_the_fit_without_test_rows(report, changed, run_e
     assert all(text.count(sentence) == 1 for text in report(run, searched))
     losses = {"test_loss": 3.0, "training_loss": 0.5, "constant_loss": 2.0}
     for text in report(changed(run, overfitting=losses)):
-        assert "Before the fit to all rows, its mean squared error was 6 on the test data, and at most 1 in" in text
+        assert "Without the test rows, its mean squared error was 6 on the test data, and at most 1 in" in text
 
 
 @pytest.mark.medium
