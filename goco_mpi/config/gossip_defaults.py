@@ -7,7 +7,7 @@ from goco_mpi.core.methods import is_outside_method, method_class
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE
 
 SCALING = "data.standardize"
-KEYS_OF_METHOD = ("method.preconditioned", "method.average", "method.tolerance")
+KEYS_OF_METHOD = ("method.preconditioned", "method.control_variates", "method.average", "method.tolerance")
 CONVERGING_KEYS = (*KEYS_OF_METHOD, SCALING)
 """The keys that may be filled in. Their own defaults are those of the plain method."""
 
@@ -18,7 +18,7 @@ def with_converging_keys(tables: dict[str, Any], kind: str) -> dict[str, Any]:
     Examples
     --------
     >>> with_converging_keys({"data": {"source": "t.csv"}}, "goco")["method"]
-    {'preconditioned': True, 'average': True, 'tolerance': 0.03}
+    {'preconditioned': True, 'control_variates': True, 'average': True, 'tolerance': 0.03}
     >>> with_converging_keys({"data": {"source": "t.csv"}, "method": {"learning_rate": 0.1}}, "goco")["method"]
     {'learning_rate': 0.1}
     """
@@ -44,6 +44,8 @@ def _converging_keys(kind: str, ends_at_loss: bool) -> dict[str, Any]:
     if "preconditioned" not in method.options.__struct_fields__:
         return {SCALING: True}
     found: dict[str, Any] = {"method.preconditioned": True}
+    if not method.reaches_optimum:
+        found["method.control_variates"] = True
     if not (ends_at_loss or method.reaches_optimum):
         found["method.average"] = True
     if not ends_at_loss:

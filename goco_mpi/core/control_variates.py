@@ -19,6 +19,9 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.problem import Problem
 from goco_mpi.pieces.sums import Sum, Sums, agreed
 
+MAX_NUMBERS = 1 << 22
+"""Largest product of a worker's shards and the parameters. Above it, the c_k would cost much memory and time."""
+
 
 class Anchor(NamedTuple):
     """The point z, and the gradient of F there."""
@@ -43,8 +46,10 @@ class ControlVariates:
         if anchor is None or not shards:
             self._vectors = None
             return
-        parts = np.array([problem.objective.gradient(anchor.params, problem.read(shard)) for shard in shards])
-        self._vectors = problem.n_pieces * parts - anchor.gradient
+        self._vectors = np.empty((len(shards), len(anchor.params)))
+        for vector, shard in zip(self._vectors, shards, strict=True):
+            vector[:] = problem.n_pieces * problem.objective.gradient(anchor.params, problem.read(shard))
+            vector -= anchor.gradient
 
     def subtract(self, gradient: Array, weights: Array, shard: int | None) -> None:
         """Correct the coded gradient of all shards that the worker holds, or the term of one of them."""

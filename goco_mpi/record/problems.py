@@ -19,7 +19,7 @@ def refit_text(result: Mapping[str, Any]) -> str:
     if refit["saved_model"] != ALL_ROWS:
         return "The run stopped before it could fit the test rows too."
     if refit["scored_model"] is None:
-        return "The saved model was fitted to all rows. It only gets a test score near the optimum."
+        return "The rounds were on all rows. Only a run that is found near the optimum gets a test score."
     if refit["test_score"] is None:
         return "The saved model was fitted to all rows."
     text = "The test score is of a fit without the test rows. The saved model was fitted to all rows."

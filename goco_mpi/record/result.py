@@ -74,7 +74,7 @@ class Result:
         without that key below about 0.1 %.
     test_score, test_baseline : float or None
         Accuracy, R2 or D2 of ``x`` on the test data, and that of the best constant. Rows count by their weights.
-        With ``model.refit`` it is the score of the fit to the training rows, from which ``x`` went on to all rows.
+        With ``model.refit`` it is the score of a fit to the training rows, while ``x`` is fitted to all rows.
     path : dict or None
         With ``[path]``: its scores as in ``run.json``. The penalty is ``path["chosen"]``.
     left_out : tuple of int

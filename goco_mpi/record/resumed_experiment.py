@@ -41,6 +41,8 @@ def _as_recorded(config: RunConfig, recorded: RunConfig, is_study: bool) -> RunC
             return "model.l2" in recorded.decided and (is_study or not config.searches)
         if key == "model.l2" and recorded.model.l2 and config.model.search is False:  # it is that of a trial
             return False
+        if key == "model.refit" and recorded.method.kind != "lbfgs":  # its release ignored the key
+            return True
         if key.startswith("method.") and config.method.kind != recorded.method.kind:
             return False
         if key in CONVERGING_KEYS and not method_class(config.method.kind).has_standby_holders:

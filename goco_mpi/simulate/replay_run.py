@@ -236,6 +236,9 @@ def _parameters(
     mixings = [layout.mixing(worker) for worker in range(n_workers)]
     events = [Events(table, len(topology.neighbors(worker))) for worker, table in enumerate(tables)]
     if config.method.preconditioned:
+        if not any(run.run["result"]["rounds"]):
+            raise InputError(f"{str(run.path)!r} was stopped before its first round, so there is nothing to replay.")
+        is_resumed = is_resumed and any(one.step for one in starts() or ())  # after a stop in the set-up, it began anew
         both = (PreconditionerSetUp(layout, local_objectives, start, disturbed) for disturbed in (False, True))
         found, other = (
             replay_gossip(sums.method, contexts, mixings, staged(config, sums.schedule), events, start, drawn, starts())

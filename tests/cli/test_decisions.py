@@ -151,16 +151,16 @@ def test_each_command_has_the_columns_of_the_run(goco):
 
 @pytest.mark.variants("all")
 @pytest.mark.parametrize(
-    "command",
+    ("command", "method"),
     [
-        "run one.toml --set method.kind=goco --set rounds=150",
-        "run one.toml --set rounds=150",
-        "simulate one.toml --ranks 2",
+        ("run one.toml --set method.kind=goco --set rounds=150", "goco"),
+        ("run one.toml --set rounds=150", "goco"),
+        ("simulate one.toml --ranks 2", "allreduce"),  # which only fits the training rows
     ],
 )
-def test_single_fit_gets_the_penalty_of_init(goco, command):
+def test_single_fit_gets_the_penalty_of_init(goco, command, method):
     customers().to_csv("t.csv", index=False)
-    goco("init t.csv --target y --method allreduce --set data.standardize=false")
+    goco(f"init t.csv --target y --method {method} --set data.standardize=false")
     chosen = tomllib.loads(Path("e.toml").read_text())["model"]["l2"]
     assert f"model.l2 = {chosen}, as" in goco(command)
     model = recorded("runs/one")["model"]

@@ -74,14 +74,13 @@ def test_comments_of_init_hold_in_its_run(goco, kind, n_rows):
     assert "learns from these rows too" in text and "The saved model was fitted to all rows" in said
 
 
-@pytest.mark.parametrize("method", ["goco", "goco_exact"])
+@pytest.mark.parametrize("method", ["lbfgs", "goco", "goco_exact"])
 def test_studies_keep_one_fit(goco, method):
-    assert "too" not in re.search(r"test_fraction.*", goco(f"init diabetes --method {method}"))[0]
-    assert not (read_config("e.toml").refits or read_config("e.toml", ["method.kind=lbfgs"]).refits)
-    goco("init diabetes")
+    assert "too" in re.search(r"test_fraction.*", goco(f"init diabetes --method {method}"))[0]
+    assert read_config("e.toml").refits
     goco("simulate e.toml --ranks 2")
     run = read_run(Path("runs/e"))
-    assert "refit" not in run.run["result"] and run.run["config"]["rounds"] == 200 and run.history["test_score"][-1] > 0
+    assert "refit" not in run.run["result"] and run.history["test_score"][-1] > 0
 
 
 @pytest.mark.medium

@@ -41,7 +41,7 @@ def test_a_limit_keeps_a_search_that_is_asked_for(read, setting):
 
 def test_gossip_keeps_the_key_but_does_not_search_in_its_rounds(read):
     config = read("model.search = true", "method.kind=goco")
-    assert (config.model.search, config.searches, config.rounds) == (True, False, 200)
+    assert (config.model.search, config.searches, config.rounds) == (True, False, 1000)
 
 
 def test_set_says_that_its_penalty_replaces_the_search(read, capsys):

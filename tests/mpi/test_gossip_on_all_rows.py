@@ -62,3 +62,14 @@ def test_gossip_far_from_the_optimum_gets_no_score_of_the_optimum(run):
     result, out = run({"kind": "goco", "learning_rate_scale": 0.01, **WAITING}, rounds=2)
     assert result.test_score is None
     assert read_run(out).run["result"]["refit"]["saved_model"] == "all_rows"
+
+
+def test_a_run_that_ends_at_its_own_time_limit_is_scored(run, monkeypatch):
+    def stop_after_some_rounds(conditions, rank):
+        if rank.round >= 5:
+            rank.stop("time_limit_s")
+
+    monkeypatch.setattr("goco_mpi.mpi.stop.stop_conditions.StopConditions.after_round", stop_after_some_rounds)
+    result, out = run({"kind": "goco", **WAITING})
+    assert read_run(out).run["result"]["stopped_by"] == "time_limit_s"
+    assert result.test_score is not None

@@ -166,6 +166,7 @@ def test_a_stop_ends_the_set_up_and_the_run_resumes(session, tmp_path, monkeypat
         assert train(tables, out=out).exit_code == 3
     assert max(sums) < SUMS_PER_LOOK
     assert train(tables, out=out, resume=True).converged
+    assert not session.root or replay(read_run(out)).agrees
 
 
 @pytest.mark.mpi(min_size=1)

@@ -215,7 +215,8 @@ def test_one_peer_needs_few_rounds_on_random_shards(inject, most):
         "partition": "iid",
         "synthetic": {"n_samples": 5000, "n_features": 15, "noise": 1.0},
     }
-    tables = {"model": {"kind": "logistic"}, "method": {"preconditioned": True, "average": True}, "rounds": most}
+    method = {"preconditioned": True, "control_variates": True, "average": True}  # the defaults, without a tolerance
+    tables = {"model": {"kind": "logistic"}, "method": method, "rounds": most}
     config = experiment(ONE_PEER, data=data, inject=inject, record={"every": 1, "optimum": True}, **tables)
     outcome = simulate_in_time(config, 16).outcome
     losses = np.array([row["loss"] for row in outcome.history]) - outcome.loss_optimum

@@ -51,6 +51,8 @@ def test_the_verdict_on_rare_categories_is_true(tmp_path, rounds):
     y = rng.normal(size=300)[shop] + x + rng.logistic(size=3000) > 2.0
     pd.DataFrame({"shop": [f"shop {k}" for k in shop], "x": x, "y": y}).to_csv(tmp_path / "t.csv", index=False)
     config = experiment({"source": str(tmp_path / "t.csv"), "target": "y", "standardize": True}, "logistic", rounds)
+    if rounds == 1:  # with a learning rate, the rounds begin at the constant
+        config = config.with_keys({"method.learning_rate": 1.5})
     outcome = simulate_experiment(config, 4)
     is_near = error_of(config, outcome) < 0.03**2 * outcome.history[-1]["loss"]
     assert outcome.converged == is_near == (rounds == 200)

@@ -100,3 +100,14 @@ def test_a_resumed_plain_run_stays_plain(named, tmp_path, monkeypatch):
     assert main([*command, "--set", "rounds=8", "--resume"]) == 0
     options = json.loads(Path("run/run.json").read_text())["config"]["method"]
     assert (options["preconditioned"], options["learning_rate_scale"]) == (False, 1.0)
+
+
+@pytest.mark.parametrize("corrects", [True, False])
+def test_control_variates_remove_the_pull_of_sorted_shards(named, corrects):
+    x, y = CLASSES["ordinary"]
+    best = LogisticRegression(C=1 / (L2 * len(y)), solver="newton-cholesky", tol=1e-10).fit(x, y)
+    lowest = log_loss(y, best.predict_proba(x)) + L2 / 2 * np.sum(best.coef_**2)
+    late = {"inject.kind": "bernoulli", "inject.probability": 0.3}
+    config = named(x, y, "logistic", control_variates=corrects, tolerance=1e-9)
+    outcome = simulate_experiment(config.with_keys({"rounds": 30, "data.partition": "by_label", **late}), 8)
+    assert (outcome.history[-1]["loss"] < (1 + 1e-5) * lowest) == corrects

@@ -174,7 +174,8 @@ def test_older_parameters_count_after_the_first_rounds(experiment, own_rounds, o
 
 
 def test_simulated_time_has_the_sums_and_no_slow_rank(experiment):
-    x, y, _ = correlated(320)
+    x, outputs, rng = correlated(320)
+    y = outputs + rng.standard_normal(len(x))
     config = experiment(x, y, "least_squares", 2, inject={"kind": "slow", "ranks": [3], "factor": 1000.0})
     first_s = simulate_in_time(config, 8).outcome.history[1]["wall_s"]
     assert 8 < first_s / config.simulate.gradient_s < 30

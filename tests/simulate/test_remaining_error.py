@@ -72,7 +72,7 @@ def test_the_average_weighs_the_same_steps_by_their_round():
 @pytest.mark.variants("all")
 @pytest.mark.parametrize(
     ("method", "keys", "converged"),
-    [("goco", "learning_rate = 0.5\n", False), ("goco", "", True), ("goco_exact", "", True)],
+    [("goco", "learning_rate = 0.1\n", False), ("goco", "", True), ("goco_exact", "", True)],
     ids=["goco with a low rate", "goco", "goco_exact"],
 )
 def test_the_file_of_init_reports_its_error(method, keys, converged, tmp_path, capsys, monkeypatch):
@@ -82,7 +82,7 @@ def test_the_file_of_init_reports_its_error(method, keys, converged, tmp_path, c
     (tmp_path / "e.toml").write_text(text.replace("\nl2 =", "\nsearch = false\n# l2 ="))
     assert main(["simulate", "e.toml", "--ranks", "4", "--out", "run"]) == (0 if converged else 4)
     printed, result = "".join(capsys.readouterr()), json.loads((tmp_path / "run/run.json").read_text())["result"]
-    assert printed.startswith("converged" if converged else "not converged after 200")
+    assert printed.startswith("converged" if converged else "not converged after 1000")
     assert "% of the initial error left" in printed
     assert ("'goco_exact' reaches the optimum" in printed) != converged
     assert result["converged"] is converged

@@ -81,13 +81,16 @@ class NeighborOptions(DescentOptions, frozen=True, kw_only=True):
     preconditioned: bool = False
     """Multiply each gradient by the inverse of one matrix that all ranks share, about the Hessian at the start. That
     needs far fewer rounds, and no scaling of the features. Default: true for a built-in model without a
-    ``learning_rate``, together with ``tolerance = 0.03`` and ``average``. If you set it, these keep their
-    own defaults."""
+    ``learning_rate``, together with ``tolerance = 0.03``, ``average`` and ``control_variates``. If you set it,
+    these keep their own defaults."""
     tolerance: Annotated[Number, POSITIVE] | None = None
     """The run ends when the estimated remaining error is the square of this fraction of the loss, and of the error at
     the start. Default: it takes all rounds, and is judged by 0.03."""
     average: bool = False
     """The result is an average of the parameters of the late rounds, which is less noisy than the last ones."""
+    control_variates: bool = False
+    """Make the gradients of all shards agree near the optimum, so that late ranks cause hardly any noise or bias. It
+    only has an effect with ``preconditioned`` and an automatic learning rate."""
 
 
 def common_option(options: MethodOptions, name: str, of_class: type[MethodOptions] = NeighborOptions) -> Any:

@@ -13,11 +13,11 @@ import numpy as np
 from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core import step_size
-from goco_mpi.core.control_variates import Anchor, anchor_at
+from goco_mpi.core.control_variates import MAX_NUMBERS, Anchor, anchor_at
 from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext, Wrapper
-from goco_mpi.core.methods.options import MethodOptions
+from goco_mpi.core.methods.options import MethodOptions, common_option
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.placement import Placement
 from goco_mpi.core.step_size import StepSchedule
@@ -31,7 +31,7 @@ from goco_mpi.linear.solvers.fixed_preconditioner import (
 )
 from goco_mpi.pieces.sums import Sums
 
-CLASSIFICATION_RATE = 1.3
+CLASSIFICATION_RATE = 1.5
 """The first learning rate of a classifier, whose curvature is below that of P."""
 DECAY = 30.0
 """The limit of round times learning rate."""
@@ -40,7 +40,7 @@ ROUNDS_PER_AGE = 10
 
 
 class SetUp(NamedTuple):
-    """The preconditioner, the learning rates, and for gossip with a tolerance perhaps an anchor."""
+    """The preconditioner, the learning rates, and the anchor of any control variates."""
 
     matrix: FixedPreconditioner
     schedule: StepSchedule
@@ -86,11 +86,16 @@ def precondition(
         excess = weights * np.maximum((yield curvature_of_each_shard(matrix, expansion)) - whole, 0.0)
         of_ranks = float((whole * weights.sum(axis=1) + np.linalg.norm(excess, axis=1)).max())
         curvature = max(whole, of_ranks / step_size.STABLE) * (2.0 if is_cautious else 1.0)
-    tau = None if method.reaches_optimum else max(float(round(DECAY * curvature)), 1.0)
+    tau = (
+        None
+        if method.reaches_optimum
+        else max(float(round(DECAY * curvature / min(options.learning_rate_scale, 1.0))), 1.0)
+    )
     first = step_size.from_curvature(curvature, options.learning_rate_scale)
     schedule = StepSchedule(first, options.decay_rounds or tau)
     near = matrix.tried if matrix.followed is None else matrix.followed
-    if near is None or options.tolerance is None or method.reaches_optimum:
+    n_numbers = int(placement.held.sum(axis=1).max()) * len(start)
+    if near is None or not common_option(options, "control_variates") or n_numbers > MAX_NUMBERS:
         return SetUp(matrix, schedule)
     return SetUp(matrix, schedule, (yield from anchor_at(problem, near)))
 

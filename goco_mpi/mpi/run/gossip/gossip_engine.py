@@ -227,7 +227,8 @@ class GossipEngine(Engine):
 
     def _assess(self, evaluation: Evaluation) -> Assessment | None:
         """Find the remaining error of gossip, unless it was stopped early: its job may end soon. Collective."""
-        if self.layout.method.exchange != "gossip" or evaluation.stopped_by in STOPPED_EARLY:
+        needs_score = self.config.refits and evaluation.stopped_by == "time_limit_s"  # the job has time for that
+        if self.layout.method.exchange != "gossip" or (evaluation.stopped_by in STOPPED_EARLY and not needs_score):
             return evaluation.assess(None) if self.config.record.optimum else None
         tolerance, context = gossip_tolerance(self.config) or DEFAULT_TOLERANCE, self.rank.context
         if not (evaluation.has_all_rows and ends_in_two_sums(self.config, context.n_samples)):
