@@ -142,6 +142,7 @@ def test_init_samples_a_sorted_file_to_its_end(goco, monkeypatch):
 
 def test_init_writes_the_keys_that_gossip_needs(goco):
     found = tomllib.loads(goco("init diabetes --method goco"))
-    assert found["method"] == {"kind": "goco", "preconditioned": True, "average": True, "tolerance": 0.03}
+    switches = dict.fromkeys(["preconditioned", "control_variates", "average"], True)
+    assert found["method"] == {"kind": "goco", **switches, "tolerance": 0.03}
     assert "standardize" not in found["data"]
     assert tomllib.loads(goco("init diabetes --method allreduce"))["data"]["standardize"]

@@ -77,7 +77,7 @@ def test_each_method_goes_on_at_the_mean(folder, name):
 @pytest.mark.parametrize("kind", ["goco_exact", "sgc"])
 def test_methods_with_one_result_go_on(folder, kind):
     tables = {"data": {"source": str(folder / "classes.npz")}, **MODELS["penalty"]}
-    optimum = train(changed(tables, model={"refit": False})).fun
+    optimum = train(changed(tables, model={"refit": kind == "goco_exact"})).fun
     train({**tables, "method": {"kind": kind}, "rounds": 3}, out=folder / "run")
     with another_version():
         found = train({**tables, "method": {"kind": kind}, "rounds": 300}, out=folder / "run", resume=True)
