@@ -90,9 +90,8 @@ spec:
               trap stop TERM # only this shell receives it
               leave() { exit "$?"; }
               skipped=0
-              study() { # study COMMAND...: a biased or slow method is a result, and the stop file ends only its own run
-                  "$@"
-                  code=$?
+              go_on() { # go_on CODE: a biased or slow method is a result, and the stop file ends only its own run
+                  code=$1
                   [ "$code" -ne 4 ] || return 0
                   [ "$code$unfinished" = 3 ] || return "$code"
                   skipped=3

@@ -146,15 +146,14 @@ train() { # train RANKS EXPERIMENT OUT [ARGUMENT...]: start a run, or resume it
 (launch 4 "${goco[@]}" info)
 
 skipped=0
-study() { # study COMMAND...: a biased or slow method is a result, and the stop file ends only its own run
-    "$@"
-    code=$?
+go_on() { # go_on CODE: a biased or slow method is a result, and the stop file ends only its own run
+    code=$1
     [ "$code" -ne 4 ] || return 0
     [ "$code$unfinished" = 3 ] || return "$code"
     skipped=3
 }
 
-study train 1 experiments/strong_scaling.toml runs/strong_scaling/1 &&
-    study train 2 experiments/strong_scaling.toml runs/strong_scaling/2 &&
-    study train 4 experiments/strong_scaling.toml runs/strong_scaling/4 &&
+{ train 1 experiments/strong_scaling.toml runs/strong_scaling/1; go_on $?; } &&
+    { train 2 experiments/strong_scaling.toml runs/strong_scaling/2; go_on $?; } &&
+    { train 4 experiments/strong_scaling.toml runs/strong_scaling/4; go_on $?; } &&
     (exit "$skipped")

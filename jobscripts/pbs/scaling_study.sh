@@ -141,15 +141,14 @@ train() { # train RANKS EXPERIMENT OUT [ARGUMENT...]: start a run, or resume it
 (launch 4 "${goco[@]}" info)
 
 skipped=0
-study() { # study COMMAND...: a biased or slow method is a result, and the stop file ends only its own run
-    "$@"
-    code=$?
+go_on() { # go_on CODE: a biased or slow method is a result, and the stop file ends only its own run
+    code=$1
     [ "$code" -ne 4 ] || return 0
     [ "$code$unfinished" = 3 ] || return "$code"
     skipped=3
 }
 
-study train 1 runs/scaling_study/experiments/"$member".toml runs/scaling_study/runs/"$member"/1 --set inject.work_s=0.8 &&
-    study train 2 runs/scaling_study/experiments/"$member".toml runs/scaling_study/runs/"$member"/2 --set inject.work_s=0.4 &&
-    study train 4 runs/scaling_study/experiments/"$member".toml runs/scaling_study/runs/"$member"/4 --set inject.work_s=0.2 &&
+{ train 1 runs/scaling_study/experiments/"$member".toml runs/scaling_study/runs/"$member"/1 --set inject.work_s=0.8; go_on $?; } &&
+    { train 2 runs/scaling_study/experiments/"$member".toml runs/scaling_study/runs/"$member"/2 --set inject.work_s=0.4; go_on $?; } &&
+    { train 4 runs/scaling_study/experiments/"$member".toml runs/scaling_study/runs/"$member"/4 --set inject.work_s=0.2; go_on $?; } &&
     (exit "$skipped")

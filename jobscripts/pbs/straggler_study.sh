@@ -141,13 +141,12 @@ train() { # train RANKS EXPERIMENT OUT [ARGUMENT...]: start a run, or resume it
 (launch 4 "${goco[@]}" info)
 
 skipped=0
-study() { # study COMMAND...: a biased or slow method is a result, and the stop file ends only its own run
-    "$@"
-    code=$?
+go_on() { # go_on CODE: a biased or slow method is a result, and the stop file ends only its own run
+    code=$1
     [ "$code" -ne 4 ] || return 0
     [ "$code$unfinished" = 3 ] || return "$code"
     skipped=3
 }
 
-study train 4 runs/straggler_study/experiments/"$member".toml runs/straggler_study/runs/"$member" &&
+{ train 4 runs/straggler_study/experiments/"$member".toml runs/straggler_study/runs/"$member"; go_on $?; } &&
     (exit "$skipped")

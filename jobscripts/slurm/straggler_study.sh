@@ -187,15 +187,14 @@ for protocol in '' pmi2 pmix mpiexec; do
 done
 
 skipped=0
-study() { # study COMMAND...: a biased or slow method is a result, and the stop file ends only its own run
-    "$@"
-    code=$?
+go_on() { # go_on CODE: a biased or slow method is a result, and the stop file ends only its own run
+    code=$1
     [ "$code" -ne 4 ] || return 0
     [ "$code$unfinished" = 3 ] || return "$code"
     skipped=3
 }
 
-study train 4 runs/straggler_study/experiments/"$member".toml runs/straggler_study/runs/"$member" &&
+{ train 4 runs/straggler_study/experiments/"$member".toml runs/straggler_study/runs/"$member"; go_on $?; } &&
     (exit "$skipped")
 code=$?
 # Keep the next jobs off the frozen nodes. Slurm changes only jobs that wait.

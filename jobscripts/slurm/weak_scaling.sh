@@ -184,15 +184,14 @@ for protocol in '' pmi2 pmix mpiexec; do
 done
 
 skipped=0
-study() { # study COMMAND...: a biased or slow method is a result, and the stop file ends only its own run
-    "$@"
-    code=$?
+go_on() { # go_on CODE: a biased or slow method is a result, and the stop file ends only its own run
+    code=$1
     [ "$code" -ne 4 ] || return 0
     [ "$code$unfinished" = 3 ] || return "$code"
     skipped=3
 }
 
-study train 1 experiments/weak_scaling.toml runs/weak_scaling/1 --set data.synthetic.n_samples=10000 --set data.shards=8 &&
-    study train 2 experiments/weak_scaling.toml runs/weak_scaling/2 --set data.synthetic.n_samples=20000 --set data.shards=16 &&
-    study train 4 experiments/weak_scaling.toml runs/weak_scaling/4 --set data.synthetic.n_samples=40000 --set data.shards=32 &&
+{ train 1 experiments/weak_scaling.toml runs/weak_scaling/1 --set data.synthetic.n_samples=10000 --set data.shards=8; go_on $?; } &&
+    { train 2 experiments/weak_scaling.toml runs/weak_scaling/2 --set data.synthetic.n_samples=20000 --set data.shards=16; go_on $?; } &&
+    { train 4 experiments/weak_scaling.toml runs/weak_scaling/4 --set data.synthetic.n_samples=40000 --set data.shards=32; go_on $?; } &&
     (exit "$skipped")

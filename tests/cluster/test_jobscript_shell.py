@@ -563,7 +563,7 @@ def test_a_series_ends_at_a_frozen_node(shell, scheduler, code):
 @pytest.mark.parametrize(("scale", "code"), [(1, 0), (30, 1)])
 def test_a_real_record_shows_its_exit_code(shell, scale, code, capsys):
     words = f"run small.toml --out real --set method.kind=dgd --set method.learning_rate_scale={scale}"
-    assert main(words.split()) == code
+    assert main([*words.split(), "--set", "method.preconditioned=false", "--set", "rounds=5"]) == code
     capsys.readouterr()
     assert json.loads(Path("real/run.json").read_text())["result"]["exit_code"] == code
     assert shell.run("pbs", "small.toml", behaviour='mv real "$out"; exit 142')[0] == code

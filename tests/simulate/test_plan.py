@@ -379,9 +379,9 @@ def test_an_invalid_candidate_has_the_error_as_reason():
 @pytest.mark.medium
 def test_slow_comparisons_are_stopped_on_many_ranks(monkeypatch):
     monkeypatch.setattr(candidates, "MAX_WORKERS_ALL_STEPS", N - 1)
-    monkeypatch.setattr(candidates, "MAX_COMPARISON_RATIO", 1.2)
+    monkeypatch.setattr(candidates, "MAX_COMPARISON_RATIO", 5.0)
     data = {"source": "breast_cancer", "standardize": True}
     config = parse_config({"rounds": 2000, "data": data, "model": {"kind": "logistic", "search": False}})
-    plan = Planner(config, N, gap=1e-4).plan()
+    plan = Planner(config, N, gap=1e-9).plan()  # far below the error that the set-up of gossip leaves
     assert plan.verdict == "lbfgs"
-    assert plan.uncoded.reason == "stopped after 1.2 times the best time"
+    assert plan.uncoded.reason == "stopped after 5 times the best time"

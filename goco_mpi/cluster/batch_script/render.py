@@ -159,7 +159,7 @@ def _runs(job: Job, scheduler: Scheduler) -> str:
     """Render the runs, one after the other until one fails. The exit code of the script is that of the last run."""
     calls = [_call(job, run) for run in job.runs]
     if job.members or len(calls) > 1:
-        lines = [STUDY, " &&\n    ".join([*(f"study {call}" for call in calls), '(exit "$skipped")'])]
+        lines = [STUDY, " &&\n    ".join([*(f"{{ {call}; go_on $?; }}" for call in calls), '(exit "$skipped")'])]
     else:
         lines = calls
     if next_jobs := _next_jobs(job, scheduler):

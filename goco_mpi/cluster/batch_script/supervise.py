@@ -77,12 +77,11 @@ Sets ``run`` to the launcher's process, and ``absent`` to the frozen ranks' host
 
 STUDY = f"""\
 skipped=0
-study() {{ # study COMMAND...: a biased or slow method is a result, and the stop file ends only its own run
-    "$@"
-    code=$?
+go_on() {{ # go_on CODE: a biased or slow method is a result, and the stop file ends only its own run
+    code=$1
     [ "$code" -ne {POOR_RESULT} ] || return 0
     [ "$code$unfinished" = {STOPPED} ] || return "$code"
     skipped={STOPPED}
 }}
 """
-"""Wraps each run of a sweep or a series. If all of them return 0, ``skipped`` is the exit code of the job."""
+"""Judges each run of a sweep or a series. If all of them return 0, ``skipped`` is the exit code of the job."""
