@@ -74,7 +74,7 @@ def progress(runs: Sequence[RunReport]) -> list[PageFigure]:
 
 def _has_curve(run: RunReport) -> bool:
     """Return whether the history has enough rows, and belongs to a single fit."""
-    has_several_fits = run.config.method.kind == "lbfgs" and {"path", "refit"} & run.result.keys()
+    has_several_fits = run.record.run["config"]["method"]["kind"] == "lbfgs" and {"path", "refit"} & run.result.keys()
     return len(run.record.history["round"]) >= MIN_POINTS and not has_several_fits
 
 

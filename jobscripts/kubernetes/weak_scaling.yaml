@@ -97,11 +97,11 @@ spec:
                   skipped=3
               }
               out=runs/weak_scaling/1
-              supervise mpiexec -n 1 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 1 --resume --set data.synthetic.n_samples=10000 --set data.shards=8; go_on $? || leave
+              supervise mpiexec -n 1 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 1 --resume --set data.synthetic.n_samples=10000 --set data.shards=8 || go_on $? || leave
               out=runs/weak_scaling/2
-              supervise mpiexec -n 2 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 2 --resume --set data.synthetic.n_samples=20000 --set data.shards=16; go_on $? || leave
+              supervise mpiexec -n 2 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 2 --resume --set data.synthetic.n_samples=20000 --set data.shards=16 || go_on $? || leave
               out=runs/weak_scaling/4
-              supervise mpiexec -n 4 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 4 --resume --set data.synthetic.n_samples=40000 --set data.shards=32; go_on $? || leave
+              supervise mpiexec -n 4 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 4 --resume --set data.synthetic.n_samples=40000 --set data.shards=32 || go_on $? || leave
               (exit "$skipped") || leave
           volumes:
           - name: work

@@ -138,7 +138,7 @@ def _script(job: Job, cores: int) -> list[str]:
     runs = STUDY.splitlines() if is_series else []
     for run in job.runs:
         command = f"supervise {launch} -n {run.n_ranks} {start} {_arguments(job.experiment, run)}"
-        runs += [f"out={_quoted(run.out)}", f"{command}; go_on $? || leave" if is_series else f"{command} || leave"]
+        runs += [f"out={_quoted(run.out)}", f"{command} || go_on $? || leave" if is_series else f"{command} || leave"]
     if is_series:
         runs.append('(exit "$skipped") || leave')
     leave = 'leave() { exit "$?"; }'
