@@ -11,8 +11,9 @@ from goco_mpi.record.outcome import ALL_ROWS, Outcome
 NEAR_LOSS, NEAR_DECREASE = 0.003, 0.03
 """A result is near the optimum if its error is within both of these parts: of its loss, and of the decrease of that.
 The first is a third of a noticeable 1 %, as an estimate of the error is rather too low."""
-LATE_DECREASE = 0.01
-"""An objective of the user is far from converged if this part of its decrease was in the last third of the rounds."""
+LATE_DECREASE = 0.03
+"""An objective of the user is far from converged if this part of its decrease was in the last third of the rounds.
+About a tenth of the decrease is then still to come. A network need not reach its lowest training loss."""
 ERROR_PER_LATE_CHANGE = 3.0
 """An error that falls as 1 / t is twice its change in the last third of the rounds. The rest is a margin."""
 NO_OPTIMUM = "record.optimum is unknown: the exact solver did not reach it. Run method.kind = 'lbfgs' for the cause."

@@ -152,3 +152,27 @@ def test_minimize_has_no_success_before_its_goal():
         False,
         True,
     ]
+
+
+SEPARABLE = """
+import numpy as np
+
+
+class Model:
+    def __init__(self, seed):
+        self.targets, self.x0 = np.ones(32), np.zeros(1)
+
+    def loss(self, x, rows, weights):
+        return weights.sum() * np.logaddexp(0.0, -x[0])
+
+    def gradient(self, x, rows, weights, out, seed):
+        return -weights.sum() / (1.0 + np.exp(x))
+"""
+
+
+@pytest.mark.parametrize(("rate", "code"), [(0.2, 0), (0.01, 4)])
+def test_an_own_loss_that_only_tends_to_zero_need_not_reach_it(tmp_path, monkeypatch, rate, code):
+    monkeypatch.chdir(tmp_path)
+    Path("model.py").write_text(SEPARABLE)
+    Path("e.toml").write_text(f'model.kind = "model.py:Model"\nmethod.learning_rate = {rate}\n')
+    assert main(["simulate", "e.toml", "--ranks", "2"]) == code

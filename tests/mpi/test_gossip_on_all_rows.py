@@ -73,3 +73,16 @@ def test_a_run_that_ends_at_its_own_time_limit_is_scored(run, monkeypatch):
     result, out = run({"kind": "goco", **WAITING})
     assert read_run(out).run["result"]["stopped_by"] == "time_limit_s"
     assert result.test_score is not None
+
+
+def test_a_weak_chosen_penalty_predicts_new_categories_as_the_default_method(session, tmp_path):
+    folder, rng = session.comm.bcast(tmp_path), np.random.default_rng(0)
+    x, shop = rng.standard_normal(300), (12.0 ** rng.random(300)).astype(int)
+    rows = pd.DataFrame({"x": x, "shop": [f"shop {k}" for k in shop], "y": np.where(shop < 3, "yes", "no")})
+    session.from_root(lambda: rows.to_csv(folder / "t.csv", index=False))
+    new, found = pd.DataFrame({"x": [-0.1, 0.1], "shop": "another"}), []
+    for name, method in (("exact", {}), ("gossip", {"kind": "goco", **WAITING})):
+        train({"data": {"source": str(folder / "t.csv"), "target": "y"}, "method": method}, out=folder / name)
+        with pytest.warns(UserWarning, match="has not seen"):
+            found.append(load_model(folder / name).predict_proba(new))
+    np.testing.assert_allclose(*found, atol=2e-3)
