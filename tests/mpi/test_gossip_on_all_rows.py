@@ -1,13 +1,17 @@
 """Gossip that runs to the optimum saves a fit to all rows, and scores one without the test rows."""
 
+import tomllib
+
 import numpy as np
 import pandas as pd
 import pytest
+from experiment_tables import changed
 from sklearn.linear_model import Ridge
 from sklearn.metrics import r2_score
 from whole_runs import INF
 
 from goco_mpi import load_model, train
+from goco_mpi.cli.main import main
 from goco_mpi.record.run_directory import read_run
 
 pytestmark = pytest.mark.mpi(min_size=1)
@@ -42,6 +46,7 @@ def ridge(rows):
     return Ridge(alpha=L2 * len(rows)).fit(rows[FEATURES], rows.y)
 
 
+@pytest.mark.variants("all")
 @pytest.mark.parametrize("method", [{"kind": "goco", **WAITING}, {"kind": "goco_exact"}], ids=["goco", "goco_exact"])
 def test_the_saved_model_has_the_test_rows_and_the_score_has_not(run, table, method):
     result, out = run(method)
@@ -58,8 +63,10 @@ def test_one_fit_lacks_the_test_rows(run, table):
     np.testing.assert_allclose(load_model(out).predict(table[FEATURES]), expected, atol=0.05)
 
 
-def test_gossip_far_from_the_optimum_gets_no_score_of_the_optimum(run):
-    result, out = run({"kind": "goco", "learning_rate_scale": 0.01, **WAITING}, rounds=2)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("l2", [L2, 300.0], ids=["large gain", "gain below 1 %"])
+def test_gossip_far_from_the_optimum_gets_no_score_of_the_optimum(run, l2):
+    result, out = run({"kind": "goco", "learning_rate_scale": 0.01, **WAITING}, {"l2": l2}, rounds=2)
     assert result.test_score is None
     assert read_run(out).run["result"]["refit"]["saved_model"] == "all_rows"
 
@@ -75,14 +82,18 @@ def test_a_run_that_ends_at_its_own_time_limit_is_scored(run, monkeypatch):
     assert result.test_score is not None
 
 
-def test_a_weak_chosen_penalty_predicts_new_categories_as_the_default_method(session, tmp_path):
+def test_a_weak_chosen_penalty_predicts_new_categories_as_the_default_method(session, tmp_path, capsys):
     folder, rng = session.comm.bcast(tmp_path), np.random.default_rng(0)
     x, shop = rng.standard_normal(300), (12.0 ** rng.random(300)).astype(int)
     rows = pd.DataFrame({"x": x, "shop": [f"shop {k}" for k in shop], "y": np.where(shop < 3, "yes", "no")})
     session.from_root(lambda: rows.to_csv(folder / "t.csv", index=False))
     new, found = pd.DataFrame({"x": [-0.1, 0.1], "shop": "another"}), []
-    for name, method in (("exact", {}), ("gossip", {"kind": "goco", **WAITING})):
-        train({"data": {"source": str(folder / "t.csv"), "target": "y"}, "method": method}, out=folder / name)
+    one_line = {"data": {"source": str(folder / "t.csv"), "target": "y"}}
+    assert main(["init", str(folder / "t.csv"), "--target", "y", "--method", "goco"]) == 0
+    of_init = tomllib.loads(capsys.readouterr().out)
+    by_name = changed(one_line, method={"kind": "goco", **WAITING})
+    for name, tables in {"exact": one_line, "by name": by_name, "of init": changed(of_init, method=WAITING)}.items():
+        train(tables, out=folder / name)
         with pytest.warns(UserWarning, match="has not seen"):
             found.append(load_model(folder / name).predict_proba(new))
-    np.testing.assert_allclose(*found, atol=2e-3)
+    np.testing.assert_allclose(found[1:], [found[0]] * 2, atol=2e-3)

@@ -184,8 +184,9 @@ def test_simulated_time_has_the_sums_and_no_slow_rank(experiment):
 @pytest.mark.medium
 def test_a_plan_keeps_the_preconditioner(experiment):
     x, y, _ = correlated(160)
-    plan = Planner(experiment(x, y, "least_squares", 4, inject={}), 2).plan()
+    plan = Planner(experiment(x, y, "least_squares", 4, inject={}, control_variates=True), 2).plan()
     assert plan.best.settings()["method"]["preconditioned"]
+    assert plan.best.settings()["method"]["control_variates"]
 
 
 @pytest.mark.parametrize(("n_ranks", "n_shards", "copies"), [(1, 3, 1), (8, 3, 2), (8, 16, 1), (40, 80, 3)])

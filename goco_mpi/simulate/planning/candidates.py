@@ -238,7 +238,8 @@ class Planner:
         given = {name: value for name, value in kept.items() if value is not None} | schedule_keys(method)
         if choice.gossips and isinstance(method, NeighborOptions):
             given["preconditioned"] = method.preconditioned
-            given |= {name: value for name in ("average", "tolerance") if (value := getattr(method, name))}
+            names = "control_variates", "average", "tolerance"
+            given |= {name: value for name in names if (value := getattr(method, name))}
         elif method.preconditioned:  # its learning rates mean nothing to an allreduce
             given = {}
         if choice.kind == "goco" and (momentum := momentum_of(method)):

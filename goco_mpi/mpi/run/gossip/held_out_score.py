@@ -1,5 +1,6 @@
 """Give a test score to gossip that has fitted all rows."""
 
+import math
 from dataclasses import replace
 
 from goco_mpi.config.layout import refit_plan
@@ -11,8 +12,8 @@ from goco_mpi.mpi.run.engine import Engine
 from goco_mpi.mpi.run.finish import Evaluation
 from goco_mpi.record.outcome import ALL_ROWS, TRAINING_ROWS, Outcome
 
-SCORED_ERROR = 0.01
-"""Remaining error, relative to the loss, up to which the score of an exact fit stands for that of gossip."""
+OF_LOSS, OF_GAIN = 0.01, 0.1
+"""An exact fit may be scored for gossip whose error is within these parts of its loss and of its gain."""
 
 
 def tested(run: Engine, evaluation: Evaluation, found: Assessment | None) -> Tested:
@@ -20,7 +21,9 @@ def tested(run: Engine, evaluation: Evaluation, found: Assessment | None) -> Tes
     plan = refit_plan(run.config)
     is_near = False
     if found is not None and found.error is not None and found.allowed is not None:
-        is_near = found.error <= max(found.allowed, SCORED_ERROR * abs(evaluation.ended().loss))
+        ended = evaluation.ended()
+        gain = min(found.constant, math.inf if ended.is_warm else ended.first_loss) - ended.loss
+        is_near = found.error <= max(found.allowed, min(OF_LOSS * abs(ended.loss), OF_GAIN * gain))
     # This is also a meeting: a rank that is still in the sums for the error would take the next messages for theirs.
     if plan is None or not all(run.session.comm.allgather(is_near)):
         return Tested()
