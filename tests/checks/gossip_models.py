@@ -1,4 +1,4 @@
-"""Compare the first model of GOCO on real tables with that of the default method, which does not refit.
+"""Compare the first model of GOCO on real tables with that of the default method.
 
 ``python tests/checks/gossip_models.py [SEED]`` draws the tables of ``first_models.py``. It runs the experiments that
 ``goco init`` writes, GOCO on 8 ranks, and prints the loss of GOCO on new rows over that of the default method.
@@ -37,7 +37,7 @@ def trained(x: Any, y: Any, method: str) -> tuple[Any, dict[str, Any]]:
         Path(folder, "e.toml").write_bytes(experiment)
         n_ranks = N_RANKS if method == "goco" else 1  # the model of the default method does not depend on it
         try:
-            output(MPIEXEC, "-n", n_ranks, *GOCO, "run", "e.toml", "--out", "run", "--set", "model.refit=false")
+            output(MPIEXEC, "-n", n_ranks, *GOCO, "run", "e.toml", "--out", "run")
         except subprocess.CalledProcessError as error:
             if error.returncode != POOR_RESULT:
                 raise

@@ -87,7 +87,6 @@ def test_the_study_of_graphs_prints_its_table_and_draws(tmp_path: Path) -> None:
     sweep = (EXAMPLES / "graphs" / "sweep.toml").read_text()
     for full, small in (("ranks = 16", "ranks = 4"), ("rounds = 120", "rounds = 3"), ("[0, 1, 2]", "[0]")):
         sweep = sweep.replace(full, small)
-    sweep = sweep.replace("average = true", "average = true, learning_rate = 1.0")  # the rounds begin at the constant
     (tmp_path / "sweep.toml").write_text(sweep)
     (tmp_path / "study.py").write_text((EXAMPLES / "graphs" / "study.py").read_text())
     done = subprocess.run([sys.executable, "study.py"], cwd=tmp_path, capture_output=True, text=True, timeout=280)
