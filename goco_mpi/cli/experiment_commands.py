@@ -47,8 +47,8 @@ def print_result(out: Path) -> None:
     if result["suboptimality"] is not None:
         facts.append(f"{100 * result['suboptimality']:.3g} % {left}")
     elif (estimate := result.get("estimated_suboptimality")) is not None:
-        percent = float(f"{100 * estimate:.2g}")
-        amount = f"about {percent:g}" if estimate >= LEAST_ESTIMATE else f"under {100 * LEAST_ESTIMATE:g}"
+        rounded = float(f"{100 * estimate:.2g}")
+        amount = f"about {rounded:g}" if estimate >= LEAST_ESTIMATE else f"under {100 * LEAST_ESTIMATE:g}"
         facts.append(f"{amount} % {left}")
     if result.get("converged") is False and (estimate := result.get("estimated_suboptimality")) is not None:
         error = estimate * (result.get("loss_reference", 0.0) - result["loss"]) / ((1.0 - estimate) or 1.0)
