@@ -95,8 +95,7 @@ class RunSamples(Samples):
             labels = source.words[labels.astype(np.intp)]
         prepared = replace(super().prepare(source, train, test, owned, group), labels=labels)
         strength = self.total_weight * (float(self.objective.strengths[0]) + self.config.model.l1)
-        is_chosen = bool(self.config.model.l2) and "model.l2" in self.config.decided  # as by a search in the rounds
-        if not is_chosen and is_unbounded(self.objective, strength, is_table=prepared.encoding is not None):
+        if is_unbounded(self.objective, strength, is_table=prepared.encoding is not None):
             has_errors = bool(self.config.model.standard_errors)
             prepared = examined(prepared, self._value_counts(train, owned, group), self.intercept, has_errors)
             if strength:  # any penalty gives a finite optimum

@@ -82,18 +82,27 @@ def test_a_run_that_ends_at_its_own_time_limit_is_scored(run, monkeypatch):
     assert result.test_score is not None
 
 
-def test_a_weak_chosen_penalty_predicts_new_categories_as_the_default_method(session, tmp_path, capsys):
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("targets", ["two classes", "three classes", "counts"])
+def test_a_weak_chosen_penalty_gives_a_new_category_no_extreme_rate(session, tmp_path, capsys, targets):
+    """Most shops never have an event. Their coefficients must not pull that of a new shop towards none."""
     folder, rng = session.comm.bcast(tmp_path), np.random.default_rng(0)
-    x, shop = rng.standard_normal(300), (12.0 ** rng.random(300)).astype(int)
-    rows = pd.DataFrame({"x": x, "shop": [f"shop {k}" for k in shop], "y": np.where(shop < 3, "yes", "no")})
+    shop = (12.0 ** rng.random(300)).astype(int)
+    y = {"two classes": shop < 3, "three classes": np.minimum(shop, 3) % 3, "counts": 40 * (shop < 3)}[targets]
+    rows = pd.DataFrame({"x": rng.standard_normal(300), "shop": [f"shop {k}" for k in shop], "y": 1 * y})
     session.from_root(lambda: rows.to_csv(folder / "t.csv", index=False))
-    new, found = pd.DataFrame({"x": [-0.1, 0.1], "shop": "another"}), []
-    one_line = {"data": {"source": str(folder / "t.csv"), "target": "y"}}
-    assert main(["init", str(folder / "t.csv"), "--target", "y", "--method", "goco"]) == 0
-    of_init = tomllib.loads(capsys.readouterr().out)
-    by_name = changed(one_line, method={"kind": "goco", **WAITING})
-    for name, tables in {"exact": one_line, "by name": by_name, "of init": changed(of_init, method=WAITING)}.items():
+    kind = {"two classes": "logistic", "three classes": "softmax", "counts": "poisson"}[targets]
+    by_hand = {"data": {"source": str(folder / "t.csv"), "target": "y"}, "model": {"kind": kind}}
+    assert main(["init", str(folder / "t.csv"), "--target", "y", "--model", kind, "--method", "goco"]) == 0
+    experiments = {
+        "default": by_hand,
+        "by name": changed(by_hand, method={"kind": "goco", **WAITING}),
+        "of init": changed(tomllib.loads(capsys.readouterr().out), method=WAITING),
+    }
+    new = pd.DataFrame({"x": [0.0], "shop": "another"})
+    for name, tables in experiments.items():
         train(tables, out=folder / name)
+        model = load_model(folder / name)
         with pytest.warns(UserWarning, match="has not seen"):
-            found.append(load_model(folder / name).predict_proba(new))
-    np.testing.assert_allclose(found[1:], [found[0]] * 2, atol=2e-3)
+            rate = model.predict(new)[0] / 40 if kind == "poisson" else 1.0 - model.predict_proba(new)[0, 0]
+        assert rate > 0.5 * np.mean(shop < 3), name

@@ -162,10 +162,7 @@ class SumEngine(Engine):
         return None if None in first else [piece for piece, one in enumerate(first) if one == self.session.rank]
 
     def _take_penalty(self, path: dict[str, Any] | None) -> bool:
-        """Give the objective the penalty of a path's model; return whether it is too weak for some categories.
-
-        The data were prepared without a penalty.
-        """
+        """Give the objective the penalty of a path's model; return whether it is weak, and there are categories."""
         if (strength := strength_of(path)) is None:
             return False
         from goco_mpi.linear.paths.path_run import PathRun
@@ -176,10 +173,11 @@ class SumEngine(Engine):
         local.objective.penalty = computation.penalty(strength)
         problem = cast("Problem", self.rank.context.terms).with_objective(local.objective)
         prepared = problem.preparation  # a provisional record may have changed that of the local objective
-        if prepared is not None and not is_weak(problem):
-            prepared = dataclasses.replace(prepared, warning=None, category_counts=None)
-        local.preparation = prepared
-        return prepared is not None and prepared.category_counts is not None
+        if prepared is None or is_weak(problem):
+            local.preparation = prepared
+            return prepared is not None and prepared.category_starts is not None
+        local.preparation = dataclasses.replace(prepared, warning=None, category_counts=None)
+        return False
 
     def _find_nested_columns(self, own_pieces: Sequence[int]) -> None:
         """Prepare the model of a path as that of a fixed penalty. Collective."""
