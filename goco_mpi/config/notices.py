@@ -28,7 +28,9 @@ def notices(config: RunConfig, n_ranks: int, is_real: bool = False) -> list[str]
     # A real run prints the notices about its graph in `train`.
     found += slowness_without_effect(config.inject) if is_real else graph_notices(config, n_ranks)
     if config.model.refit and config.data.test_fraction and not config.refits:
-        found.append("model.refit needs a method that runs to the optimum. This run does not fit the test rows.")
+        found.append(
+            "model.refit needs a method that runs to the optimum, or data.time. This run does not fit the test rows."
+        )
     copies = config.placement.replication or min(2, n_ranks)
     idle = n_ranks - config.data.n_shards * copies
     if config.data.shards is not None and idle > 0:

@@ -79,8 +79,8 @@ class ModelConfig(Table, frozen=True):
     rounds."""
     refit: bool | None = None
     """Save a fit to all rows, and score another one that lacks the test rows. Default: true for ``lbfgs``,
-    ``goco_exact``, and preconditioned gossip with a tolerance. Other methods, simulations and sweeps have one fit, to
-    the training rows."""
+    ``goco_exact``, preconditioned gossip with a tolerance, and any method beside ``data.time``. Other runs, simulations
+    and sweeps have one fit, to the training rows."""
     scaled_penalty: bool | None = None
     """Give each number the penalty that it would have at a standard deviation of 1, so that its unit does not matter.
     Categories, and sparse features that are not from a table, keep theirs. Default: true."""
@@ -297,9 +297,9 @@ class RunConfig(Table, frozen=True):
 
     @property
     def refits(self) -> bool:
-        """Whether the saved model learns from the test rows too. Only a method that runs to the optimum can."""
-        converges = self.method.kind == "lbfgs" or self.gossips_to_optimum
-        return self.model.refit is not False and converges and self.data.test_fraction > 0.0
+        """Whether the saved model learns from the test rows too. No model can do without its latest rows."""
+        needs_all = self.method.kind == "lbfgs" or self.gossips_to_optimum or self.data.time is not None
+        return self.model.refit is not False and needs_all and self.data.test_fraction > 0.0
 
     @property
     def scales_penalty(self) -> bool:
@@ -312,7 +312,7 @@ class RunConfig(Table, frozen=True):
         if self.gossips_to_optimum:  # it ends by itself, and its rounds go on while ranks are stalled
             return ROUNDS_OF_GOSSIP
         n_fits = 1 + FOLDS_OF_SEARCH * FITS_OF_SEARCH if self.searches else self.path.n_fits
-        of_refit = (ROUNDS_OF_SCORE + ROUNDS_OF_FIT) * self.refits
+        of_refit = (ROUNDS_OF_SCORE + ROUNDS_OF_FIT) * (self.refits and self.method.kind == "lbfgs")
         of_errors = ROUNDS_OF_ERRORS * bool(self.model.standard_errors)
         return ROUNDS_OF_FIT * n_fits + of_refit + of_errors
 

@@ -26,6 +26,9 @@ twice that change is left."""
 N_PASSES, MAX_PASSES, MAX_EXACT_PASSES = 10, 200, 10_000
 """Largest number of gradients: for the estimate after the rounds, for its proof, and for ``record.optimum``."""
 EXACT_TOLERANCE = 1e-8
+NEAR_LOSS, NEAR_DECREASE = 0.003, 0.03
+"""A result is near the optimum if its error is within both of these parts: of its loss, and of the decrease of that.
+The first is a third of a noticeable 1 %, as an estimate of the error is rather too low."""
 LEAST_GAIN = 0.02
 """Gain over the best constant, relative to the loss, below which a model need not be more precise."""
 ROUNDING = 1e-10
@@ -52,6 +55,12 @@ def allowed_error(tolerance: float, loss: float, first_loss: float | None, const
     gain = math.inf if first_loss is None else min(first_loss, constant) - loss
     scale = min(abs(loss), max(gain, LEAST_GAIN * abs(loss) if math.isfinite(constant) else 0.0))
     return tolerance**2 * scale + 16 * EPSILON * abs(loss) + EPSILON * math.sqrt(EPSILON) * abs(first_loss or 0.0)
+
+
+def is_near(error: float, loss: float, reference: float | None) -> bool:
+    """Return whether an error is too small to notice. ``reference`` is the first loss; None after a warm start."""
+    decrease = math.inf if reference is None else reference - loss
+    return bool(error <= min(NEAR_LOSS * abs(loss), NEAR_DECREASE * decrease))
 
 
 def next_check(round_: float) -> int:

@@ -5,12 +5,9 @@ from dataclasses import replace
 from goco_mpi.config.layout import gossip_tolerance
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import method_class
-from goco_mpi.linear.remaining_error import Assessment, is_below
+from goco_mpi.linear.remaining_error import Assessment, is_below, is_near
 from goco_mpi.record.outcome import ALL_ROWS, Outcome
 
-NEAR_LOSS, NEAR_DECREASE = 0.003, 0.03
-"""A result is near the optimum if its error is within both of these parts: of its loss, and of the decrease of that.
-The first is a third of a noticeable 1 %, as an estimate of the error is rather too low."""
 LATE_DECREASE = 0.03
 """An objective of the user is far from converged if this part of its decrease was in the last third of the rounds.
 About a tenth of the decrease is then still to come. A network need not reach its lowest training loss."""
@@ -72,10 +69,8 @@ def _lacks_a_step(config: RunConfig, outcome: Outcome) -> bool:
 
 
 def _is_near(outcome: Outcome, error: float) -> bool:
-    loss = outcome.history[-1]["loss"]
-    if outcome.first_params is not None:  # a warm start may leave no decrease
-        return bool(error <= NEAR_LOSS * abs(loss))
-    return bool(error <= min(NEAR_LOSS * abs(loss), NEAR_DECREASE * (outcome.reference_loss - loss)))
+    reference = outcome.reference_loss if outcome.first_params is None else None
+    return is_near(error, outcome.history[-1]["loss"], reference)
 
 
 def _with_convergence(config: RunConfig, outcome: Outcome, found: Assessment) -> Outcome:
@@ -88,14 +83,14 @@ def _with_convergence(config: RunConfig, outcome: Outcome, found: Assessment) ->
         reason = "tolerance" if gossip_tolerance(config) and reason == "rounds" else reason
         warning = None if outcome.is_biased else outcome.warning
         return replace(outcome, converged=True, stopped_by=reason, is_biased=False, warning=warning)
-    is_near = found.error is not None and _is_near(outcome, found.error)
-    if is_near and outcome.is_biased:  # the uneven weights have done no noticeable harm
+    is_close = found.error is not None and _is_near(outcome, found.error)
+    if is_close and outcome.is_biased:  # the uneven weights have done no noticeable harm
         outcome = replace(outcome, is_biased=False, warning=None)
     if reason not in ("rounds", "tolerance"):  # the user has chosen another end
         return replace(outcome, converged=False)
     has_settled = reason == "tolerance"
     remedy = NO_ESTIMATE if found.error is None else _remedy(config, outcome.stacked_params.shape[1], has_settled)
-    warning = outcome.warning if outcome.is_biased or is_near else remedy
+    warning = outcome.warning if outcome.is_biased or is_close else remedy
     return replace(outcome, converged=False, stopped_by="no_progress" if has_settled else reason, warning=warning)
 
 
@@ -104,6 +99,8 @@ def _remedy(config: RunConfig, n_params: int, has_settled: bool) -> str:
 
     options = config.method
     exact = f"method.kind = '{'goco_exact' if n_params <= MAX_PARAMS else 'lbfgs'}' reaches the optimum."
+    if method_class(options.kind).exchange != "gossip":
+        return f"Raise rounds. {exact}"
     if not options.preconditioned:
         return f"Without the keys method.learning_rate and method.preconditioned, gossip needs fewer rounds. {exact}"
     return f"The loss hardly falls any more. {exact}" if has_settled else f"Raise rounds. {exact}"

@@ -8,6 +8,8 @@ import pytest
 from experiment_tables import changed
 from sklearn.linear_model import Ridge
 from sklearn.metrics import r2_score
+from sklearn.pipeline import make_pipeline
+from sklearn.preprocessing import StandardScaler
 from whole_runs import INF
 
 from goco_mpi import load_model, train
@@ -17,6 +19,13 @@ from goco_mpi.record.run_directory import read_run
 pytestmark = pytest.mark.mpi(min_size=1)
 N_ROWS, N_EARLY, L2 = 500, 400, 1e-3
 WAITING = {"gradient_deadline_s": INF, "message_deadline_s": INF}
+METHODS = {
+    "goco": {"kind": "goco", **WAITING},
+    "goco_exact": {"kind": "goco_exact"},
+    "without a tolerance": {"kind": "goco", "preconditioned": True, "control_variates": True, **WAITING},
+    "allreduce": {"kind": "allreduce"},
+    "sgc": {"kind": "sgc", "gradient_deadline_s": INF},
+}
 FEATURES = ["day", "x", "late"]
 
 
@@ -42,18 +51,21 @@ def run(session, tmp_path, table):
     return trained
 
 
-def ridge(rows):
-    return Ridge(alpha=L2 * len(rows)).fit(rows[FEATURES], rows.y)
+def ridge(rows, standardizes=False):
+    steps = [StandardScaler()] * standardizes
+    return make_pipeline(*steps, Ridge(alpha=L2 * len(rows))).fit(rows[FEATURES], rows.y)
 
 
 @pytest.mark.variants("all")
-@pytest.mark.parametrize("method", [{"kind": "goco", **WAITING}, {"kind": "goco_exact"}], ids=["goco", "goco_exact"])
-def test_the_saved_model_has_the_test_rows_and_the_score_has_not(run, table, method):
-    result, out = run(method)
-    expected = ridge(table).predict(table[FEATURES])
+@pytest.mark.parametrize("name", METHODS)
+def test_the_saved_model_has_the_test_rows_and_the_score_has_not(run, table, name):
+    result, out = run(METHODS[name])
+    standardizes = name in ("allreduce", "sgc")
+    expected = ridge(table, standardizes).predict(table[FEATURES])
     np.testing.assert_allclose(load_model(out).predict(table[FEATURES]), expected, atol=0.03)
     later = table[N_EARLY:]
-    assert result.test_score == pytest.approx(r2_score(later.y, ridge(table[:N_EARLY]).predict(later[FEATURES])))
+    scored = ridge(table[:N_EARLY], standardizes)
+    assert result.test_score == pytest.approx(r2_score(later.y, scored.predict(later[FEATURES])))
     assert result.test_score < 0.5
 
 

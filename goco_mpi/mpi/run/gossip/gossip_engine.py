@@ -57,7 +57,7 @@ from goco_mpi.protocol.gossip.grace import Unevenness
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds, Worker
 from goco_mpi.record.checkpoint_files import CompleteCheckpoint
-from goco_mpi.record.endings import STOPPED_EARLY
+from goco_mpi.record.endings import ASKED_TO_STOP, STOPPED_EARLY
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.recorders import EventRecorder, Snapshots
 from goco_mpi.record.slow_ranks import Pace, middle
@@ -226,9 +226,10 @@ class GossipEngine(Engine):
         return first_reason(ends, self.config.rounds, self.session.size)
 
     def _assess(self, evaluation: Evaluation) -> Assessment | None:
-        """Find the remaining error of gossip, unless it was stopped early: its job may end soon. Collective."""
-        needs_score = self.config.refits and evaluation.stopped_by == "time_limit_s"  # the job has time for that
-        if self.layout.method.exchange != "gossip" or (evaluation.stopped_by in STOPPED_EARLY and not needs_score):
+        """Find the remaining error of gossip, or for a test score. A job that was stopped may end soon. Collective."""
+        needs_score = self.config.refits and evaluation.stopped_by not in ASKED_TO_STOP
+        is_judged = self.layout.method.exchange == "gossip" and evaluation.stopped_by not in STOPPED_EARLY
+        if not (is_judged or needs_score):
             return evaluation.assess(None) if self.config.record.optimum else None
         tolerance, context = gossip_tolerance(self.config) or DEFAULT_TOLERANCE, self.rank.context
         if not (evaluation.has_all_rows and ends_in_two_sums(self.config, context.n_samples)):

@@ -1,31 +1,27 @@
-"""Give a test score to gossip that has fitted all rows."""
+"""Give a test score to gossip, or to a baseline, that has fitted all rows."""
 
-import math
 from dataclasses import replace
 
 from goco_mpi.config.layout import refit_plan
 from goco_mpi.linear.objectives import Objective
 from goco_mpi.linear.refit import Tested
-from goco_mpi.linear.remaining_error import Assessment
+from goco_mpi.linear.remaining_error import Assessment, is_near
 from goco_mpi.linear.score_beside import tested_beside
 from goco_mpi.mpi.run.engine import Engine
 from goco_mpi.mpi.run.finish import Evaluation
 from goco_mpi.record.outcome import ALL_ROWS, TRAINING_ROWS, Outcome
 
-OF_LOSS, OF_GAIN = 0.01, 0.1
-"""An exact fit may be scored for gossip whose error is within these parts of its loss and of its gain."""
-
 
 def tested(run: Engine, evaluation: Evaluation, found: Assessment | None) -> Tested:
     """Return the scores of an exact fit to the training rows, unless gossip is far from its optimum. Collective."""
     plan = refit_plan(run.config)
-    is_near = False
+    is_close = False
     if found is not None and found.error is not None and found.allowed is not None:
         ended = evaluation.ended()
-        gain = min(found.constant, math.inf if ended.is_warm else ended.first_loss) - ended.loss
-        is_near = found.error <= max(found.allowed, min(OF_LOSS * abs(ended.loss), OF_GAIN * gain))
+        reference = None if ended.is_warm else min(ended.first_loss, found.constant)
+        is_close = found.error <= found.allowed or is_near(found.error, ended.loss, reference)
     # This is also a meeting: a rank that is still in the sums for the error would take the next messages for theirs.
-    if plan is None or not all(run.session.comm.allgather(is_near)):
+    if plan is None or not all(run.session.comm.allgather(is_close)):
         return Tested()
     return evaluation.with_exact_sums(lambda problem, sums: tested_beside(problem, plan, sums))
 
