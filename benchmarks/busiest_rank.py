@@ -54,7 +54,7 @@ def main(folder: str, repeats: str) -> None:
     from mpi4py import MPI
 
     from goco_mpi import LogisticRegression
-    from goco_mpi.mpi.standby.fit_ranks import FitRanks, job_ranks
+    from goco_mpi.exact_sums.fit_ranks import FitRanks, job_ranks
     from goco_mpi.protocol.counters import ExchangeCounts
 
     def counted() -> tuple[float, int, int]:

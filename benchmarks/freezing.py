@@ -75,8 +75,8 @@ def train_with_frozen_rank(
     session: Session, rank: int, frozen_s: float, before_s: float, after_s: float
 ) -> tuple[Outcome | None, Window]:
     """Train while a rank is frozen for about ``frozen_s``; return the outcome and when that was, on rank 0's clock."""
-    from goco_mpi.mpi.run.setup import Control
-    from goco_mpi.mpi.run.training import train_experiment
+    from goco_mpi.run.setup import Control
+    from goco_mpi.run.training import train_experiment
 
     work_s = light_experiment(1).inject.work_s
     first, end, last = (round(seconds / work_s) for seconds in accumulate((before_s, frozen_s, after_s)))

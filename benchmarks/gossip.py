@@ -68,8 +68,8 @@ def simulated(tables: Tables, n_ranks: int, target: float) -> tuple[float, float
 
 def run_all(session: Session, experiments: list[Tables], target: float) -> list[tuple[float, float]]:
     """Return the rounds and seconds to a loss of each experiment, with the sums for its preconditioner. Collective."""
-    from goco_mpi.mpi.run.setup import Control
-    from goco_mpi.mpi.run.training import train_experiment
+    from goco_mpi.run.setup import Control
+    from goco_mpi.run.training import train_experiment
 
     outcomes = [train_experiment(session, parse_config(tables), Control()) for tables in experiments]
     return [_reached(outcome.history, target) for outcome in outcomes if outcome is not None]

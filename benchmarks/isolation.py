@@ -27,8 +27,8 @@ def measure(setup: Setup) -> Iterator[Row]:
 
 def slow_rank(session: Session, rank: int, factor: float, rounds: int, repeats: int) -> list[float]:
     """Return the median round rate of the other ranks with one slow rank / without, one run each a repeat."""
-    from goco_mpi.mpi.run.setup import Control
-    from goco_mpi.mpi.run.training import train_experiment
+    from goco_mpi.run.setup import Control
+    from goco_mpi.run.training import train_experiment
 
     undisturbed = light_experiment(rounds)
     slowed = light_experiment(rounds, ranks=(rank,), factor=factor)

@@ -33,8 +33,8 @@ def measure(setup: Setup) -> Iterator[Row]:
 
 def growth(session: Session, rank: int, factor: float, first: int, rounds: int) -> float:
     """Return by how many MiB the memory of any rank rises above that in round ``first``, with one slow rank."""
-    from goco_mpi.mpi.run.setup import Control
-    from goco_mpi.mpi.run.training import train_experiment
+    from goco_mpi.run.setup import Control
+    from goco_mpi.run.training import train_experiment
 
     watch = Growth(first)
     config = light_experiment(rounds, work_s=1e-3, ranks=(rank,), factor=factor)
@@ -74,8 +74,8 @@ def resident_mib() -> float:
 
 def beyond_data(session: Session, n_samples: int, n_features: int, rounds: int) -> float:
     """Return the peak memory in MiB of the rank that takes most beyond `data_mib`, in a whole run."""
-    from goco_mpi.mpi.run.setup import Control
-    from goco_mpi.mpi.run.training import train_experiment
+    from goco_mpi.run.setup import Control
+    from goco_mpi.run.training import train_experiment
 
     size = {"n_samples": n_samples, "n_features": n_features}
     data = {"source": "synthetic_regression", "partition": "in_order", "synthetic": size}

@@ -49,7 +49,7 @@ def paces_of(session: Session, repeats: int) -> list[float]:
 
 def disturb(session: Session) -> tuple[float, float]:
     """Return the time of some sums on a fast rank before ranks are slow and frozen, and during that time."""
-    from goco_mpi.mpi.standby.piece_sums import PieceSums
+    from goco_mpi.exact_sums.driver import PieceSums
 
     slowness = 1.0
 
@@ -79,7 +79,7 @@ def disturb(session: Session) -> tuple[float, float]:
 
 def rounds_s(session: Session, n_groups: int) -> float:
     """Return the time of sums in a number of groups, after a check that all ranks have the same bits."""
-    from goco_mpi.mpi.standby.piece_sums import PieceSums
+    from goco_mpi.exact_sums.driver import PieceSums
 
     def work(piece: int) -> np.ndarray:
         time.sleep(0.05 / 7)

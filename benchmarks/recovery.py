@@ -7,8 +7,8 @@ import numpy as np
 
 from benchmarks.freezing import events, graph, train_with_frozen_rank
 from benchmarks.measuring import Row, Setup, figure
+from goco_mpi.core.exchange.failure_detector import ROUNDS_TO_TRUST
 from goco_mpi.errors import RunError
-from goco_mpi.protocol.gossip.failure_detector import ROUNDS_TO_TRUST
 from goco_mpi.record.events import NONE
 
 if TYPE_CHECKING:

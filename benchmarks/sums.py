@@ -44,8 +44,8 @@ def long_rows(setup: Setup) -> Iterator[Row]:
 
 def long_sums(session: Session, length: int, work_s: float, n_sums: int) -> list[float]:
     """Return the seconds and the vectors sent per sum of dense terms, and the memory in vectors: the most of a rank."""
-    from goco_mpi.mpi.standby.fit_ranks import holders_of_fit
-    from goco_mpi.mpi.standby.piece_sums import PieceSums
+    from goco_mpi.exact_sums.driver import PieceSums
+    from goco_mpi.exact_sums.fit_ranks import holders_of_fit
     from goco_mpi.record.memory import peak_mib
 
     value, n_pieces, seconds = np.ones(length), holders_of_fit(session.size).n_pieces, []
@@ -66,7 +66,7 @@ def long_sums(session: Session, length: int, work_s: float, n_sums: int) -> list
 
 def disturb(session: Session) -> tuple[float, float, float]:
     """Return the first three figures of `measure` on one rank."""
-    from goco_mpi.mpi.standby.piece_sums import PieceSums
+    from goco_mpi.exact_sums.driver import PieceSums
 
     n_own, slowness = session.size - 1, 1.0
 

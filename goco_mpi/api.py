@@ -25,12 +25,12 @@ if TYPE_CHECKING:
     from goco_mpi.config.schema import RunConfig
     from goco_mpi.core.custom_objective import ShardObjective
     from goco_mpi.core.local_objective import LocalObjective
-    from goco_mpi.mpi.run.run_files import RunDirectory
     from goco_mpi.mpi.session import Session
     from goco_mpi.mpi.stop.signals import StopSignals
     from goco_mpi.mpi.stop.stop_requests import StopRequests
     from goco_mpi.protocol.observer import Observer
     from goco_mpi.record.outcome import Outcome
+    from goco_mpi.run.run_files import RunDirectory
 
 __all__ = ["Callback", "Result", "minimize", "train"]
 
@@ -117,13 +117,13 @@ def train(
         from goco_mpi.data.decisions import needs_rows
         from goco_mpi.data.tasks import notify
         from goco_mpi.mpi.membership.own_signs import own
-        from goco_mpi.mpi.run.checkpoint.job_experiment import decisions_of_job, experiment_of_job
-        from goco_mpi.mpi.run.run_files import RunDirectory
-        from goco_mpi.mpi.run.setup import Control
-        from goco_mpi.mpi.run.training import train_experiment
         from goco_mpi.mpi.stop.stop_requests import stop_file
         from goco_mpi.protocol.observer import CallAfterRound
         from goco_mpi.record.own_files import check_new_output
+        from goco_mpi.run.checkpoint.job_experiment import decisions_of_job, experiment_of_job
+        from goco_mpi.run.run_files import RunDirectory
+        from goco_mpi.run.setup import Control
+        from goco_mpi.run.training import train_experiment
 
         memory = session.size * session.rank_memory()
         resumed = Path(out) if out is not None and resume else None
@@ -243,9 +243,9 @@ def minimize(
         from goco_mpi.config.compatibility import with_hosts
         from goco_mpi.config.layout import lay_out
         from goco_mpi.config.notices import graph_notices, records_without_effect
-        from goco_mpi.mpi.run.setup import Control, RankInput
-        from goco_mpi.mpi.run.training import graph_of, minimize_problem
         from goco_mpi.protocol.observer import CallAfterRound
+        from goco_mpi.run.setup import Control, RankInput
+        from goco_mpi.run.training import graph_of, minimize_problem
 
         config, start = session.on_all_ranks(
             lambda: _check_arguments(objective, x0, shards, placement, topology, tables)
@@ -435,7 +435,7 @@ class _SharedResult:
 
     def publish(self, outcome: "Outcome | None") -> None:
         """Take the outcome, which only the root has. Collective; it is repeated if ranks are lost meanwhile."""
-        from goco_mpi.mpi.run.stacked_params import writable
+        from goco_mpi.run.stacked_params import writable
 
         config, out = self._config, None if self._directory is None else self._directory.path
         recorded = None if self._directory is None else self._directory.write(config, outcome)

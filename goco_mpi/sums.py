@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from mpi4py import MPI
     from numpy.typing import NDArray
 
-    from goco_mpi.mpi.mean.partial_means import PartialMeans
     from goco_mpi.mpi.session import Session
+    from goco_mpi.partial_means.driver import PartialMeans
 
 
 @contextlib.contextmanager
@@ -72,7 +72,7 @@ def standby_sum(
     from goco_mpi.mpi.session import Session
 
     with Session(comm) as session:
-        from goco_mpi.mpi.standby.piece_sums import PieceSums
+        from goco_mpi.exact_sums.driver import PieceSums
 
         def check() -> None:
             if not (hasattr(pieces, "__len__") and hasattr(pieces, "__getitem__")) or len(pieces) == 0:
@@ -150,7 +150,7 @@ def partial_mean(
     with Session(comm) as session:
         import numpy as np
 
-        from goco_mpi.mpi.mean.partial_means import PartialMeans
+        from goco_mpi.partial_means.driver import PartialMeans
         from goco_mpi.pieces.rank_hosts import hosts_notice
 
         if not (isinstance(state, np.ndarray) and state.ndim == 1 and state.dtype in (np.float32, np.float64)):

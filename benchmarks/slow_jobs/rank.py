@@ -47,7 +47,7 @@ def assume_own_cores(folder: str) -> None:
 def _prepare_sums(folder: str, rank: int, freezes: bool = False) -> None:
     """Prepare goco_mpi for an emulated node, and note when its sums begin."""
     assume_own_cores(folder)
-    from goco_mpi.mpi.standby.piece_sums import SumDriver
+    from goco_mpi.exact_sums.driver import SumDriver
 
     def timed(driver: SumDriver, *arguments: Any, **options: Any) -> Any:
         notes.setdefault("loaded", time.perf_counter())
@@ -66,8 +66,8 @@ def run(folder: str, rank: int, waits: bool, arguments: list[str], frozen_rank: 
     become_node(folder, rank)
     os.environ["MPI4PY_RC_THREAD_LEVEL"] = "serialized"  # as the command, which finds MPI started here
     _prepare_sums(folder, rank, frozen_rank == str(rank))
-    from goco_mpi.mpi.run import training
-    from goco_mpi.mpi.run.first_save import FirstSave
+    from goco_mpi.run import training
+    from goco_mpi.run.first_save import FirstSave
 
     def timed(*arguments: Any, **options: Any) -> Any:
         notes["started"] = time.perf_counter()
@@ -95,7 +95,7 @@ def fit(folder: str, rank: int, waits: bool, stem: str) -> None:
     _prepare_sums(folder, rank)
     from goco_mpi import LogisticRegression
     from goco_mpi.estimators import fit_input
-    from goco_mpi.mpi.standby import fit_ranks
+    from goco_mpi.exact_sums import fit_ranks
     from goco_mpi.pieces.piece_holders import PieceHolders
 
     if waits:

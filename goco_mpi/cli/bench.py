@@ -54,9 +54,9 @@ def exchange_seconds(session: Session, graph: str, n_params: int, repeats: int) 
     import numpy as np
 
     from goco_mpi.core import topology
-    from goco_mpi.mpi.gossip.gossip_transport import GossipTransport
+    from goco_mpi.core.exchange.gossip_exchange import GossipExchange, GossipOptions
     from goco_mpi.protocol.deadline import Deadline
-    from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions
+    from goco_mpi.run.gossip.gossip_transport import GossipTransport
 
     comm, links = session.comm.plain, topology.build(graph, session.size)
     neighbors = links.neighbors(session.rank)

@@ -106,7 +106,7 @@ def _of_built_in_model(layout: Layout, all_rows: bool) -> _Facts:
         return f"about {float(f'{number:.2g}'):.0f}" if growth > 1.0 else f"{number:.0f}"
 
     if layout.grid is not None:
-        from goco_mpi.core.share_models.held_shares import check_size
+        from goco_mpi.core.exact_goco.held_shares import check_size
 
         check_size(samples.objective.n_params)
     l2 = samples.objective.settings.l2 if samples.objective.settings else 0.0

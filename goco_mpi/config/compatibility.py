@@ -18,7 +18,6 @@ from goco_mpi.config.schema import (
     replace,
 )
 from goco_mpi.core import codes
-from goco_mpi.core.attendance import LONG_GAP
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.allreduce import AllreduceOptions
 from goco_mpi.core.methods.goco import Goco, GocoOptions, momentum_of
@@ -27,6 +26,7 @@ from goco_mpi.core.table import AUTO
 from goco_mpi.errors import InputError, check_range
 from goco_mpi.pieces.piece_holders import default_n_pieces
 from goco_mpi.pieces.rank_hosts import node_layout
+from goco_mpi.protocol.attendance import LONG_GAP
 
 ONE_COPY = PlacementConfig(kind="uncoded", replication=1)
 ROUNDS_IN_PLACE_OF_SECONDS = 10

@@ -1,1 +1,1 @@
-"""The mathematics of gossip: graphs, placements, codes and methods."""
+"""GOCO without MPI: methods, graph, placement, weights, rounds and exchange. Begin with ``rounds.py``."""

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 
 from goco_mpi.compute.fused import weighted_sum
 from goco_mpi.compute.vectors import Array
-from goco_mpi.core.attendance import growing_age
 from goco_mpi.core.timetable import Timetable
+from goco_mpi.protocol.attendance import growing_age
 
 
 @dataclass(frozen=True)
@@ -51,7 +51,7 @@ class Mixing:
     timetable : Timetable, optional
         With a schedule, ``weights`` are only the means of a period, and `of_step` has those to mix with.
     age_grows : bool
-        Whether `of_step` replaces ``max_age`` by `goco_mpi.core.attendance.growing_age`.
+        Whether `of_step` replaces ``max_age`` by `goco_mpi.protocol.attendance.growing_age`.
     """
 
     weights: Array

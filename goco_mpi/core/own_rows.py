@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Protocol
+from typing import Any, Protocol, override
 
 import numpy as np
 from numpy.typing import NDArray
@@ -80,12 +80,12 @@ class OwnRows(LocalObjective):
         self.sizes = [len(rows) for rows in self.shards]
         self.n_params, self.n_shards, self.n_rows = len(self.model.x0), len(self.shards), sum(self.sizes)
 
+    @override
     def reweighted(self, weights: Array) -> OwnRows:
-        """See `LocalObjective`."""
         return replace(self, weights=weights)
 
+    @override
     def owning(self, owned: NDArray[np.bool_], n_shards: int) -> OwnRows:
-        """See `LocalObjective`."""
         return replace(self, owned=owned)
 
     def sampled(self, batch_size: int, rng: np.random.Generator) -> OwnRows:
@@ -108,13 +108,13 @@ class OwnRows(LocalObjective):
             out[:] = 0.0
         yield
 
+    @override
     def loss(self, params: Array) -> float:
-        """See `LocalObjective`."""
         owned = [self.shards[k] for k in np.flatnonzero(self.owned).tolist()]
         rows = np.concatenate([np.empty(0, np.intp), *owned])
         rows = rows[self.loss_weights[rows] > 0.0]
         return self.model.loss(params, rows, self.loss_weights[rows]) if rows.size else 0.0
 
+    @override
     def test_scores(self, params: Array) -> tuple[float, float] | None:
-        """See `LocalObjective`."""
         return self.model.score(params, self.test)

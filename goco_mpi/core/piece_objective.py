@@ -3,6 +3,7 @@
 import copy
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from typing import override
 
 import numpy as np
 from numpy.typing import NDArray
@@ -46,15 +47,15 @@ class PieceObjective(RowObjective):
         self._owned: list[int] = []
         self._batches: list[WeightedRows] = []
 
+    @override
     def rows_of(self, shard: int) -> WeightedRows:
-        """See `RowObjective`."""
         return self._as_term(self._rows(shard))
 
     def _as_term(self, rows: WeightedRows) -> WeightedRows:
         return rows.part(slice(0, rows.n_rows), 1.0 / self._n_all_shards)
 
+    @override
     def reweighted(self, weights: Array) -> PieceObjective:
-        """See `LocalObjective`."""
         result = copy.copy(self)
         result.weights = weights
         return result
@@ -77,8 +78,8 @@ class PieceObjective(RowObjective):
         result.n_rows, result._batches = sum(result.sizes), batches
         return result
 
+    @override
     def gradient_blocks(self, params: Array, out: Array, shard: int | None = None) -> Iterator[None]:
-        """See `LocalObjective`."""
         out[:], part = 0.0, np.empty_like(out)
         for place in range(self.n_shards) if shard is None else (shard,):
             rows = self._as_term(self._batches[place]) if self._batches else self.rows_of(place)
@@ -86,16 +87,16 @@ class PieceObjective(RowObjective):
             out += self.weights[place] * self._n_all_shards * part
         self.control_variates.subtract(out, self.weights, shard)
 
+    @override
     def owned_gradients(self, params: Array) -> Iterator[Array]:
-        """See `RowObjective`."""
         return (self.objective.gradient(params, self.rows_of(place)) for place in self._owned)
 
+    @override
     def loss(self, params: Array) -> float:
-        """See `LocalObjective`."""
         return float(sum(self.objective.loss(params, self.rows_of(place)) for place in self._owned))
 
+    @override
     def loss_and_gradient(self, params: Array) -> tuple[float, Array]:
-        """See `RowObjective`."""
         loss, gradient, part = 0.0, np.zeros(self.n_params), np.empty(self.n_params)
         for place in self._owned:
             loss += self.term(params, place, part)

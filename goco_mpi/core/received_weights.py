@@ -17,7 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.core.attendance import GAP_PER_ROUND, LONG_GAP, MIN_GAP
+from goco_mpi.protocol.attendance import GAP_PER_ROUND, LONG_GAP, MIN_GAP
 
 HORIZONS = 10.0 * 3.0 ** np.arange(10)
 """Rounds in which the part of a round in an average falls by the factor e."""
@@ -70,7 +70,7 @@ class Tally:
     planned : ndarray of shape (degree,), optional
         With a schedule: the mean mixing weights of a period. A message then counts once, whatever ``max_age`` is.
     age_grows : bool
-        Whether a message counts up to the `goco_mpi.core.attendance.growing_age` instead.
+        Whether a message counts up to the `goco_mpi.protocol.attendance.growing_age` instead.
 
     Examples
     --------

@@ -18,9 +18,9 @@ from functools import lru_cache
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.attendance import LONG_GAP, MIN_GAP, growing_age
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.topology import Topology
+from goco_mpi.protocol.attendance import LONG_GAP, MIN_GAP, growing_age
 
 MARK = 0.5
 """Added to the round of a silent rank's entry. It then replaces the plain entry, and any later one replaces it."""

@@ -87,7 +87,7 @@ def ranks_of(model: Any) -> Ranks:
     if place is None:
         if comm is SavedComm.GROUP or (comm is None and not _has_other_ranks()):
             return Ranks()
-        from goco_mpi.mpi.standby.group_ranks import ranks_of_fit  # it starts MPI
+        from goco_mpi.exact_sums.group_ranks import ranks_of_fit  # it starts MPI
 
         return ranks_of_fit(comm, getattr(model, "solver", None) == "goco")
     if model.distributed and (comm is not None or _has_other_ranks()):

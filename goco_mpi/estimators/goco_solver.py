@@ -1,4 +1,4 @@
-"""``solver="goco"``: fit a linear model by exact GOCO (`goco_mpi.core.methods.goco_exact`), on all ranks."""
+"""``solver="goco"``: fit a linear model by exact GOCO (`goco_mpi.core.exact_goco.method`), on all ranks."""
 
 import time
 from collections.abc import Callable
@@ -11,9 +11,13 @@ import numpy as np
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.reading import parse_config
+from goco_mpi.core.exact_goco.held_shares import check_size
+from goco_mpi.core.exchange.gossip_exchange import GossipExchange, GossipOptions
+from goco_mpi.core.exchange.vector_exchange import VectorExchange
+from goco_mpi.core.gradient_work import GradientWork
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.piece_objective import PieceObjective
-from goco_mpi.core.share_models.held_shares import check_size
+from goco_mpi.core.rounds import RankRounds, Worker
 from goco_mpi.core.survivors import LOST_SHARD
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators.fit_progress import FitProgress
@@ -25,12 +29,8 @@ from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.pieces.sums import Computation
 from goco_mpi.protocol.actions import Compute
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.exchange import VectorExchange
-from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions
-from goco_mpi.protocol.gradient_work import GradientWork
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.rounds import RankRounds, Worker
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
@@ -140,11 +140,11 @@ def _on_ranks(
     rounds: Callable[..., RankRounds],
     save: Callable[[Array], None],
 ) -> RankRounds:
-    from goco_mpi.mpi.gossip.gossip_connection import connect_gossip
-    from goco_mpi.mpi.gossip.graph_communicator import graph_communicator
-    from goco_mpi.mpi.gossip.share_wait import ShareWait
-    from goco_mpi.mpi.run.gossip.driver import drive
-    from goco_mpi.protocol.gossip.grace import Unevenness
+    from goco_mpi.core.exchange.grace import Unevenness
+    from goco_mpi.run.gossip.driver import drive
+    from goco_mpi.run.gossip.gossip_connection import connect_gossip
+    from goco_mpi.run.gossip.graph_communicator import graph_communicator
+    from goco_mpi.run.gossip.share_wait import ShareWait
 
     uneven = Unevenness(session.comm.allgather(context.local.load))
     with graph_communicator(session, layout) as graph:

@@ -1,1 +1,1 @@
-"""Everything that calls MPI: the session of a job, the transports of messages, and the driver of a rank's rounds."""
+"""The MPI job that all engines share: its start, session, membership, signals and exit."""

@@ -264,7 +264,7 @@ class Ranks:
     def end_job(self, error: BaseException) -> None:
         """End all ranks, if there are others, as this one cannot continue."""
 
-    # --- sums over pieces; on MPI they need a `goco_mpi.mpi.standby.fit_ranks.FitRanks` ---
+    # --- sums over pieces; on MPI they need a `goco_mpi.exact_sums.fit_ranks.FitRanks` ---
 
     @property
     def wait_s(self) -> float:

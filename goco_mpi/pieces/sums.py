@@ -13,7 +13,7 @@ from them, may differ in the last bits. An algorithm therefore keeps one rule:
 
 **A value passes through** `agreed` **before it decides a branch, the length of a term, or the point of a sum.**
 
-`goco_mpi.protocol.standby.computations` runs a generator on many ranks, and `computed_alone` in one process.
+`goco_mpi.exact_sums.rules.computations` runs a generator on many ranks, and `computed_alone` in one process.
 """
 
 import io

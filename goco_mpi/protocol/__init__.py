@@ -16,7 +16,7 @@ The tests check these guarantees on a simulated network:
 They assume this:
 
 - Messages between two living ranks arrive in order, after any time. Only exact sums on two ranks need a bound on that
-  time (`goco_mpi.protocol.standby.partner_watch`).
+  time (`goco_mpi.exact_sums.rules.partner_watch`).
 - MPI reports each failure to every rank, and never reports a living rank.
 - Ranks send no wrong numbers.
 """

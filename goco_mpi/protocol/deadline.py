@@ -5,14 +5,8 @@ from collections import deque
 from itertools import islice
 from statistics import median
 
-from goco_mpi.core.methods.options import MESSAGE_DEADLINE
-
-FIRST_GOSSIP_S = 0.05
-"""Automatic deadline for messages in the first round, before any duration was measured."""
 TIME_SLICES_S, INTERRUPT_S = 0.03, 0.002
 """Time for which a healthy rank may not run: on a machine that it shares, and on a node of its own."""
-PATIENT_FACTOR, PATIENT_FIRST_S, PATIENT_LEAST_S = 0.5, 0.5, TIME_SLICES_S
-"""Factor, first and shortest deadline of a patient method."""
 WINDOW = 31
 """Number of durations in the running median."""
 N_RECENT, RECENT_MARGIN = 3, 2.0
@@ -82,10 +76,3 @@ class Deadline:
             self._observed.append(seconds)
             recent_s = max(islice(reversed(self._observed), N_RECENT))
             self.seconds = self.after(min(median(self._observed), RECENT_MARGIN * recent_s))
-
-
-def message_deadline(setting: float | None, is_patient: bool) -> Deadline:
-    """Return the deadline for the messages of gossip; see `goco_mpi.core.methods.Method` for ``is_patient``."""
-    if is_patient:
-        return Deadline(setting, PATIENT_FACTOR, PATIENT_FIRST_S, PATIENT_LEAST_S)
-    return Deadline(setting, MESSAGE_DEADLINE, FIRST_GOSSIP_S)

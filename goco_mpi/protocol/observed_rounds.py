@@ -10,16 +10,15 @@ from typing import TYPE_CHECKING, Any, cast
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.core.attendance import Attendance
-from goco_mpi.core.received_weights import Given, Tally
+from goco_mpi.protocol.attendance import Attendance
 from goco_mpi.protocol.counters import CumulativeCost, GradientCounts, RunCounts
 from goco_mpi.protocol.observer import Observer
 
 if TYPE_CHECKING:
+    from goco_mpi.core.gradient_work import FinishedGradient
     from goco_mpi.core.methods import WorkerContext
     from goco_mpi.protocol.actions import Action
     from goco_mpi.protocol.exchange import Exchange
-    from goco_mpi.protocol.gradient_work import FinishedGradient
 
 
 HOOKS = ("poll", "before_round", "before_send", "before_mix", "after_round")
@@ -117,7 +116,6 @@ class Rounds(ABC):
         self.context = context
         self.exchange = exchange
         self.n_rounds = n_rounds
-        self.tally: Tally | None = None
         self.clock = clock
         self.round = 0
         self.last = LastRound()
@@ -163,10 +161,6 @@ class Rounds(ABC):
     def attendance(self) -> Attendance:
         """The rounds that this rank has skipped, as far as they affect its parameters."""
         return Attendance()
-
-    def given(self, last_round: int) -> Given | None:
-        """Return the weights that this rank has given its shards; None if every step has all shards."""
-        return None if self.tally is None else self.tally.given(last_round)
 
     @abstractmethod
     def known_loss(self) -> float | None:

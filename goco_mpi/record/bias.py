@@ -9,7 +9,6 @@ from numpy.typing import NDArray
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import Layout
 from goco_mpi.core import encoding
-from goco_mpi.core.attendance import MIN_GAP
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.base import skips_shards
 from goco_mpi.core.received_weights import HORIZONS, LEAST_RATIO, Given, Tally, n_horizons, uneven_weights
@@ -17,6 +16,7 @@ from goco_mpi.core.schedule import Schedule, influences, unreached
 from goco_mpi.core.topology import Topology
 from goco_mpi.errors import ranks_text
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE
+from goco_mpi.protocol.attendance import MIN_GAP
 from goco_mpi.record.earlier_jobs import with_earlier_rows
 from goco_mpi.record.endings import ASKED_TO_STOP
 from goco_mpi.record.outcome import Outcome

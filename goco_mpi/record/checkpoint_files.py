@@ -40,9 +40,9 @@ from numpy.typing import NDArray
 import goco_mpi
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.schema import NODE_KEYS, RunConfig, to_dict
-from goco_mpi.core import attendance
 from goco_mpi.core.methods import method_class
 from goco_mpi.errors import DISK_FAULTS, InputError
+from goco_mpi.protocol import attendance
 from goco_mpi.record import data_identity
 from goco_mpi.record.atomic_files import atomic_file, companion, is_plain_file, is_temporary, write_trial
 from goco_mpi.record.claim import Claim

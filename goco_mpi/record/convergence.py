@@ -95,7 +95,7 @@ def _with_convergence(config: RunConfig, outcome: Outcome, found: Assessment) ->
 
 
 def _remedy(config: RunConfig, n_params: int, has_settled: bool) -> str:
-    from goco_mpi.core.share_models.held_shares import MAX_PARAMS
+    from goco_mpi.core.exact_goco.held_shares import MAX_PARAMS
 
     options = config.method
     exact = f"method.kind = '{'goco_exact' if n_params <= MAX_PARAMS else 'lbfgs'}' reaches the optimum."

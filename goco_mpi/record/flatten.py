@@ -21,7 +21,7 @@ NOT_SAVED = ("WorkerContext", "Codec", "Computation", "HeldShares")
 """Classes of constant objects that follow from the experiment: `restore` takes one of each from a new state.
 
 They are given by name, so that ranks import the codecs only if their method uses them."""
-_PACKAGES = ("goco_mpi.core.", "goco_mpi.linear.", "goco_mpi.pieces.", "goco_mpi.protocol.")
+_PACKAGES = tuple(f"goco_mpi.{name}." for name in ("core", "linear", "pieces", "protocol", "exact_sums.rules"))
 _PLAIN = (bool, int, float, str, type(None))
 _CONTAINERS: dict[type, str] = {list: "list", tuple: "tuple", deque: "deque"}
 

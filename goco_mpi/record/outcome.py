@@ -9,10 +9,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.attendance import mean_of
 from goco_mpi.core.methods import method_class
 from goco_mpi.linear.objectives import LinearLoss
 from goco_mpi.linear.preparation import Preparation
+from goco_mpi.protocol.attendance import mean_of
 from goco_mpi.record.checkpoint_files import CompleteCheckpoint
 from goco_mpi.record.data_identity import DataIdentity
 
@@ -113,7 +113,7 @@ class Outcome:
     path : dict, optional
         The scores by which the penalty is chosen; see `goco_mpi.linear.paths.plan`.
     left_out : sequence of int
-        The ranks that are too far behind to count in the result (`goco_mpi.core.attendance`).
+        The ranks that are too far behind to count in the result (`goco_mpi.protocol.attendance`).
     is_biased : bool
         Whether some shards have counted too little (`goco_mpi.record.bias`), and the result may be wrong.
     loss_constant : float

@@ -8,7 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array, copied
-from goco_mpi.core.attendance import Attendance
+from goco_mpi.protocol.attendance import Attendance
 from goco_mpi.protocol.counters import CumulativeCost
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer

@@ -12,8 +12,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core import attendance
 from goco_mpi.errors import InputError
+from goco_mpi.protocol import attendance
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.checkpoint_files import MAY_LACK_RANKS, READABLE_VERSIONS, CompleteCheckpoint, DamagedError
 

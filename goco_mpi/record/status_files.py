@@ -43,7 +43,7 @@ class RankStatus:
     ----------
     rank : int
     values : dict
-        Host, round, gradients, seconds and so on: see `goco_mpi.mpi.run.status_writer`.
+        Host, round, gradients, seconds and so on: see `goco_mpi.run.status_writer`.
     time_s : float
         Time at which the file was written, by the clock of the file system.
     """

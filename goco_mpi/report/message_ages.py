@@ -6,8 +6,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.core.attendance import growing_age
 from goco_mpi.core.schedule import Schedule
+from goco_mpi.protocol.attendance import growing_age
 from goco_mpi.record.events import NONE, Events
 
 UNKNOWN = np.iinfo(np.int32).max

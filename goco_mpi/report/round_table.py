@@ -8,8 +8,8 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.readable_config import readable_config
+from goco_mpi.core.exchange.failure_detector import MAX_ROUNDS_TO_TRUST, ROUNDS_TO_TRUST
 from goco_mpi.errors import InputError
-from goco_mpi.protocol.gossip.failure_detector import MAX_ROUNDS_TO_TRUST, ROUNDS_TO_TRUST
 from goco_mpi.record.events import Events
 from goco_mpi.record.host_shares import recorded_layout
 from goco_mpi.record.run_directory import RunRecord, read_tables

@@ -13,15 +13,15 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.core.exact_goco.method import ExactState
+from goco_mpi.core.gradient_work import GradientWork
 from goco_mpi.core.methods import Gradient, Method, State, WorkerContext
-from goco_mpi.core.methods.goco_exact import ExactState
 from goco_mpi.core.methods.master import MASTER, write_message
 from goco_mpi.core.minibatches import Batch
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.simulator_state import SimulatorState
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.errors import divergence
-from goco_mpi.protocol.gradient_work import GradientWork
 from goco_mpi.protocol.observed_rounds import has_diverged
 from goco_mpi.record.flatten import flatten
 from goco_mpi.simulate.checkpoint.continuation import Continuation

@@ -13,11 +13,11 @@ from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods.preconditioned import Preconditioned
 from goco_mpi.core.shard_holders import shard_holders
 from goco_mpi.core.stragglers import StragglerModel
+from goco_mpi.exact_sums.rules.sum_messages import bytes_of_round
 from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.linear.solvers.start import Start
 from goco_mpi.pieces.sums import Computation, Sum, Sums, computed_alone
 from goco_mpi.pieces.terms import Term
-from goco_mpi.protocol.standby.sum_messages import bytes_of_round
 from goco_mpi.simulate.timed import Network, Pacing
 
 

@@ -14,12 +14,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.core.gradient_work import FinishedGradient
 from goco_mpi.core.methods import Gradient, Method, State, WorkerContext
 from goco_mpi.core.minibatches import Batch
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.errors import RunError
 from goco_mpi.linear.solvers.solver_run import SolverRun
-from goco_mpi.protocol.gradient_work import FinishedGradient
 from goco_mpi.record.events import NONE, EventLog, Events
 
 _Sent = tuple[int, int, int]

@@ -25,13 +25,13 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import batch, staged, step_schedule
 from goco_mpi.config.reading import recorded_config
 from goco_mpi.config.schema import RunConfig, is_own_model, replace
-from goco_mpi.core.attendance import Attendance
 from goco_mpi.core.methods import Method, WorkerContext
 from goco_mpi.core.methods.lbfgs import resume
 from goco_mpi.data.own_model.own_problem import OwnProblem
 from goco_mpi.data.own_model.sketches import difference
 from goco_mpi.data.problem import PooledProblem, load_problem
 from goco_mpi.errors import InputError, RunError, ranks_text, shell_word
+from goco_mpi.protocol.attendance import Attendance
 from goco_mpi.record.checkpoint_files import (
     LOOSE,
     DamagedError,

@@ -24,7 +24,8 @@ from goco_mpi.config.layout import (
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.config.size_limits import check_ranks
 from goco_mpi.core import encoding, metrics
-from goco_mpi.core.attendance import LONG_GAP
+from goco_mpi.core.exchange.allreduce_exchange import N_STATUS_NUMBERS
+from goco_mpi.core.exchange.messages import HEADER_SIZE
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.goco import age_grows
 from goco_mpi.core.methods.preconditioned import safe_step
@@ -36,15 +37,14 @@ from goco_mpi.data.own_model.model_size import ModelSize
 from goco_mpi.data.own_model.own_problem import OwnProblem
 from goco_mpi.data.problem import PooledProblem, load_problem
 from goco_mpi.errors import InputError, divergence
+from goco_mpi.exact_sums.rules.sum_messages import bytes_of_round
 from goco_mpi.linear.error_estimate import estimate
 from goco_mpi.linear.model_scores import scores_of
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Ended, LossChecks, assess
 from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.pieces.sums import Computation, in_one_piece
-from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
-from goco_mpi.protocol.gossip.messages import HEADER_SIZE
+from goco_mpi.protocol.attendance import LONG_GAP
 from goco_mpi.protocol.observed_rounds import has_diverged
-from goco_mpi.protocol.standby.sum_messages import bytes_of_round
 from goco_mpi.record.bias import of_script, with_bias
 from goco_mpi.record.convergence import judged
 from goco_mpi.record.memory import process_bytes

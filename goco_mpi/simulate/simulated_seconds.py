@@ -12,9 +12,9 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.config.compatibility import with_rates
 from goco_mpi.config.layout import batch, staged
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.attendance import counted, left_out
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.errors import InputError, RunError
+from goco_mpi.protocol.attendance import counted, left_out
 from goco_mpi.protocol.counters import CumulativeCost
 from goco_mpi.record.bias import with_bias
 from goco_mpi.record.outcome import Outcome

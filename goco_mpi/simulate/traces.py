@@ -17,9 +17,9 @@ from goco_mpi.config.layout import Layout
 from goco_mpi.config.readable_config import readable_config
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.cost_model import CostModel
+from goco_mpi.core.exchange.allreduce_exchange import N_STATUS_NUMBERS
+from goco_mpi.core.exchange.messages import HEADER_SIZE
 from goco_mpi.errors import InputError
-from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
-from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.record.events import NONE, Events
 from goco_mpi.record.gradient_seconds import mean_gradient_s
 from goco_mpi.record.host_shares import recorded_layout

@@ -76,8 +76,8 @@ class DataParallel:
         force: bool = False,
         comm: "MPI.Intracomm | None" = None,
     ) -> None:
-        from goco_mpi.mpi.mean.partial_means import PartialMeans
         from goco_mpi.mpi.session import Session
+        from goco_mpi.partial_means.driver import PartialMeans
 
         self._session = Session(comm)
         set_threads()

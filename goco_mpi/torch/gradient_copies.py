@@ -9,7 +9,7 @@ from typing import Any
 import torch
 from numpy.typing import NDArray
 
-from goco_mpi.protocol.mean.step_sum import ALIGNMENT
+from goco_mpi.partial_means.rules.step_sum import ALIGNMENT
 from goco_mpi.torch.tensor_bytes import is_dense
 
 MIN_IN_PLACE = 2**12

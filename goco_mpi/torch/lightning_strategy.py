@@ -7,7 +7,7 @@ from typing import Any
 import torch
 
 from goco_mpi.errors import InputError, RunError, check_one_of
-from goco_mpi.mpi.mean.rank_values import rank_values
+from goco_mpi.partial_means.rank_values import rank_values
 from goco_mpi.torch import divided_loader, lightning_versions
 from goco_mpi.torch.data_parallel import DataParallel
 from goco_mpi.torch.equal_state import say

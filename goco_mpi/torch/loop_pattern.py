@@ -10,7 +10,7 @@ from typing import Any
 import torch
 
 from goco_mpi.errors import RunError
-from goco_mpi.protocol.mean.step_orders import Waiting
+from goco_mpi.partial_means.rules.step_orders import Waiting
 from goco_mpi.torch.trained_parameters import TrainedParameters, parameters_of
 
 Turn = tuple[int, ...]

@@ -14,7 +14,7 @@ from goco_mpi.torch.trained_parameters import TrainedParameters
 
 
 class ModuleGradients:
-    """A `goco_mpi.protocol.mean.step_sum.Gradient` that grows when a frozen parameter gets a gradient.
+    """A `goco_mpi.partial_means.rules.step_sum.Gradient` that grows when a frozen parameter gets a gradient.
 
     Sets of parameters are integers, with one bit for each parameter.
 

@@ -9,7 +9,7 @@ import numpy as np
 import torch
 
 from goco_mpi.errors import InputError, RunError
-from goco_mpi.protocol.mean.step_orders import Waiting
+from goco_mpi.partial_means.rules.step_orders import Waiting
 from goco_mpi.torch import assigned_gradients, loop_pattern, step_notes, tensor_bytes
 from goco_mpi.torch.best_model import BestModel, forget_given, note_of, read_notes, share_best
 from goco_mpi.torch.common_settings import CommonSettings
@@ -24,8 +24,8 @@ from goco_mpi.torch.trained_parameters import parameters_of
 from goco_mpi.torch.training_state import TrainingState
 
 if TYPE_CHECKING:
-    from goco_mpi.mpi.mean.partial_means import PartialMeans
     from goco_mpi.mpi.session import Session
+    from goco_mpi.partial_means.driver import PartialMeans
 
 EVEN_SHARDS = "Other ranks have drawn its samples, so the result lacks no data. Check its node to save time."
 UNEVEN_SHARDS = "Some samples have too little weight in the result. Raise replicas of the Sampler, or pass wait=True."

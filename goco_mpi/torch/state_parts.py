@@ -29,7 +29,7 @@ FROZEN_COST = 0.25
 
 
 class StateParts:
-    """A `TrainingState` as a `goco_mpi.protocol.mean.state_transfer.LoopState`.
+    """A `TrainingState` as a `goco_mpi.partial_means.rules.state_transfer.LoopState`.
 
     The donors divide the bytes of the tensors among them. The last one also sends the settings.
     """

@@ -26,7 +26,7 @@ def samples(n_bytes):
 
 def piece():
     """Rank 0 has nearly all rows, and sends copies of its pieces. Its rows of zeros take no memory there."""
-    from goco_mpi.mpi.standby.fit_ranks import job_ranks
+    from goco_mpi.exact_sums.fit_ranks import job_ranks
 
     block, _ = samples(1)
     n_pieces = len(job_ranks(False).holders.own(0))

@@ -696,14 +696,14 @@ def test_a_run_of_the_default_method_imports_no_gossip():
     experiment = {"rounds": 2, "data": {"source": "breast_cancer"}, "method": {"kind": "lbfgs"}}
     code = f"import sys, goco_mpi; goco_mpi.train({experiment}); print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, env=environment())
-    assert "goco_mpi.mpi.run.sums.sum_engine" in done.stdout.split()
+    assert "goco_mpi.run.sums.sum_engine" in done.stdout.split()
     assert [name for name in done.stdout.split() if "gossip" in name] == ["goco_mpi.config.gossip_defaults"]
 
 
 def test_run_imports_no_heavy_modules_on_all_ranks():
     # All ranks import from one file system, and scipy needs as much memory as the data of a small model.
-    modules = "goco_mpi.mpi.session, goco_mpi.mpi.run.run_files, goco_mpi.mpi.run.gossip.gossip_engine"
-    modules += ", goco_mpi.mpi.run.checkpoint.job_experiment"
+    modules = "goco_mpi.mpi.session, goco_mpi.run.run_files, goco_mpi.run.gossip.gossip_engine"
+    modules += ", goco_mpi.run.checkpoint.job_experiment"
     code = f"import sys, {modules}; print(*{{m.partition('.')[0] for m in sys.modules}})"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, env=environment())
     heavy = {"scipy", "sklearn", "networkx", "matplotlib", "h5py", "pyarrow", "pandas", "rich"}

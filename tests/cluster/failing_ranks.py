@@ -24,8 +24,8 @@ from typing import Any
 FROZEN_S = 5
 
 MOMENTS = {
-    "setup": ("goco_mpi.mpi.run.gossip.gossip_engine", "first_curvature"),
-    "gather": ("goco_mpi.mpi.run.evaluate", "history"),
+    "setup": ("goco_mpi.run.gossip.gossip_engine", "first_curvature"),
+    "gather": ("goco_mpi.run.evaluate", "history"),
     "write": ("goco_mpi.record.run_directory", "write_run"),
 }
 
@@ -70,7 +70,7 @@ def _in_round(first_round: int, action: Callable[[], None]) -> None:
             done.append(True)
             action()
 
-    _before("goco_mpi.mpi.stop.stop_conditions.StopConditions", "after_round", check)
+    _before("goco_mpi.run.stop_conditions.StopConditions", "after_round", check)
 
 
 def _fail_in_round_of_job(failing: int, first_round: int) -> None:
@@ -100,7 +100,7 @@ def _fail_before_last_message(failing: int) -> None:
             _fail()
         comm.send(None, failing)
 
-    _before("goco_mpi.mpi.gossip.gossip_transport.GossipTransport", "close", leave_rounds)
+    _before("goco_mpi.run.gossip.gossip_transport.GossipTransport", "close", leave_rounds)
 
 
 def _fail_before_sending(first_round: int) -> None:
@@ -115,9 +115,9 @@ def _fail_before_sending(first_round: int) -> None:
             _fail()
 
     _before(
-        "goco_mpi.mpi.gossip.gossip_transport.GossipTransport", "attach", lambda one, exchange: transports.append(one)
+        "goco_mpi.run.gossip.gossip_transport.GossipTransport", "attach", lambda one, exchange: transports.append(one)
     )
-    _before("goco_mpi.protocol.gossip.gossip_exchange.GossipExchange", "start_send", check)
+    _before("goco_mpi.core.exchange.gossip_exchange.GossipExchange", "start_send", check)
 
 
 def schedule(moment: str, round_: int | None = None) -> None:
@@ -134,7 +134,7 @@ def schedule(moment: str, round_: int | None = None) -> None:
         schedule("late end")
     elif moment == "evaluation":
         for engine in ("gossip.gossip_engine.GossipEngine", "sums.sum_engine.SumEngine"):
-            _before(f"goco_mpi.mpi.run.{engine}", "evaluate_run", lambda *arguments: _fail())
+            _before(f"goco_mpi.run.{engine}", "evaluate_run", lambda *arguments: _fail())
     elif moment == "send":
         _fail_before_sending(round_ or 0)
     else:

@@ -3,7 +3,8 @@
 import numpy as np
 import pytest
 
-from goco_mpi.core.attendance import Attendance, Comeback, counted
+from goco_mpi.core.comeback import Comeback
+from goco_mpi.protocol.attendance import Attendance, counted
 
 
 def after(rounds, own_weight=0.25):

@@ -9,9 +9,9 @@ import pytest
 import scipy.sparse as sp
 from scipy.special import softmax
 
-from goco_mpi.core.share_models import expansion
-from goco_mpi.core.share_models.grid import Grid, share_holders
-from goco_mpi.core.share_models.model import Model, Point, added, message_size
+from goco_mpi.core.exact_goco import expansion
+from goco_mpi.core.exact_goco.grid import Grid, share_holders
+from goco_mpi.core.exact_goco.model import Model, Point, added, message_size
 from goco_mpi.linear.objectives import Logistic, Softmax, WeightedRows
 
 

@@ -6,7 +6,7 @@ import pytest
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import to_dict
-from goco_mpi.core.attendance import Comeback
+from goco_mpi.core.comeback import Comeback
 from goco_mpi.core.completion_rates import RateEstimate
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.silence import Silence

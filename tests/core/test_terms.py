@@ -7,9 +7,9 @@ import pytest
 
 from goco_mpi.compute import threads
 from goco_mpi.errors import ArgumentError
+from goco_mpi.exact_sums.rules.standby_sum import StandbySum
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.terms import SparseTerm, added, as_term, cut, dense
-from goco_mpi.protocol.standby.standby_sum import StandbySum
 
 
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])

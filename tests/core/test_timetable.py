@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from goco_mpi.core.attendance import Comeback
+from goco_mpi.core.comeback import Comeback
 from goco_mpi.core.schedule import from_links, one_peer
 from goco_mpi.core.timetable import Timetable
 

@@ -132,7 +132,7 @@ def test_each_command_names_the_key_and_accepts_it(capsys):
 
 
 def test_a_resumed_run_refuses_an_encoding_that_changes_its_words(monkeypatch, capsys):
-    monkeypatch.setattr("goco_mpi.mpi.run.same_data.COARSEST_TIME_S", 0.0)  # the file counts as unchanged
+    monkeypatch.setattr("goco_mpi.run.same_data.COARSEST_TIME_S", 0.0)  # the file counts as unchanged
     write(table().encode("cp1252"))
     Path("e.toml").write_text("data = { source = 't.csv', encoding = 'cp1252' }\ncheckpoint.every = 1\nmodel.l2 = 0.1")
     assert main(["run", "e.toml", "--out=run", "--set=rounds=1"]) == 0

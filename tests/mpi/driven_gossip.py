@@ -7,10 +7,10 @@ from collections.abc import Callable, Sequence
 import numpy as np
 from mpi4py import MPI
 
-from goco_mpi.mpi.gossip.gossip_transport import GossipTransport
+from goco_mpi.core.exchange.gossip_exchange import GossipExchange, GossipOptions
 from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions
+from goco_mpi.run.gossip.gossip_transport import GossipTransport
 
 POLL_S = 5e-5
 LIMIT_S = 20.0

@@ -12,13 +12,13 @@ import numpy as np
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import method_class
-from goco_mpi.mpi.run.checkpoint.resume import find_resume_point
-from goco_mpi.mpi.run.setup import Control
-from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.outcome import Outcome
+from goco_mpi.run.checkpoint.resume import find_resume_point
+from goco_mpi.run.setup import Control
+from goco_mpi.run.training import train_experiment
 
 CLOCK = {"compute_s", "wait_s", "wall_s", "setup_s", "load_s", "peak_mib", "checkpoints", "checkpoints_skipped"}
 MESSAGES = {"messages_sent", "messages_received", "bytes_sent", "superseded"}

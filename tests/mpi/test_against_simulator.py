@@ -11,13 +11,13 @@ from resumption import assert_resumes_bit_for_bit
 
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core import topology
+from goco_mpi.core.exchange.messages import HEADER_SIZE
 from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.errors import InputError
-from goco_mpi.mpi.run.setup import Control
-from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
-from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.record.outcome import Outcome
+from goco_mpi.run.setup import Control
+from goco_mpi.run.training import train_experiment
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
 INF = float("inf")

@@ -16,13 +16,13 @@ from resumption import common_directory
 
 import goco_mpi
 from goco_mpi import InputError, Result, RunConfig, RunError, minimize, train
-from goco_mpi.mpi.run.gossip import gossip_engine
+from goco_mpi.core.rounds import RankRounds
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.stop import stop_requests
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.rounds import RankRounds
 from goco_mpi.record import status_files
 from goco_mpi.record.run_directory import read_run
+from goco_mpi.run.gossip import gossip_engine
 from goco_mpi.simulate.replay_run import replay
 
 INF = float("inf")

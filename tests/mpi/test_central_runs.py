@@ -15,12 +15,12 @@ from goco_mpi.api import minimize
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import RunError
-from goco_mpi.mpi.run.setup import Control
-from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.observer import CallAfterRound
 from goco_mpi.record.events import NONE
 from goco_mpi.record.outcome import Outcome
+from goco_mpi.run.setup import Control
+from goco_mpi.run.training import train_experiment
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
 CASES = [

@@ -24,15 +24,15 @@ from goco_mpi.config.schema import RunConfig, replace, to_dict
 from goco_mpi.core.methods import State, method_class
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError
-from goco_mpi.mpi.run.checkpoint import checkpoint_writer
-from goco_mpi.mpi.run.setup import Control
-from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.stop.stop_conditions import StopConditions
 from goco_mpi.protocol.observer import CallAfterRound, Observer
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.run_directory import read_run, write_run
+from goco_mpi.run.checkpoint import checkpoint_writer
+from goco_mpi.run.setup import Control
+from goco_mpi.run.stop_conditions import StopConditions
+from goco_mpi.run.training import train_experiment
 from goco_mpi.simulate.replay_run import replay
 
 INF = math.inf

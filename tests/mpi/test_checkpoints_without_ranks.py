@@ -11,11 +11,11 @@ from mpi4py import MPI
 from resumed_runs import resumed_in
 
 from goco_mpi import train
-from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter
-from goco_mpi.mpi.standby.piece_sums import SumDriver
+from goco_mpi.exact_sums.driver import SumDriver
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.checkpoint_files import checkpoint_paths, complete_checkpoints, directory_of
 from goco_mpi.record.run_directory import read_run
+from goco_mpi.run.checkpoint.checkpoint_writer import CheckpointWriter
 from goco_mpi.simulate.replay_run import replay
 
 WORLD = MPI.COMM_WORLD

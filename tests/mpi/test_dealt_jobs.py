@@ -13,8 +13,8 @@ import goco_mpi
 from goco_mpi import train
 from goco_mpi.cli.main import main
 from goco_mpi.data import node_speeds, parsed_source
+from goco_mpi.exact_sums.fit_ranks import job_ranks
 from goco_mpi.linear.solvers import hessian_plan
-from goco_mpi.mpi.standby.fit_ranks import job_ranks
 from goco_mpi.pieces import slices
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.traces import read_costs

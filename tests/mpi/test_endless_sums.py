@@ -12,7 +12,7 @@ import sys, threading
 import goco_mpi
 from goco_mpi.cli.main import main
 from goco_mpi.mpi.membership import waiting
-from goco_mpi.mpi.standby import piece_sums
+from goco_mpi.exact_sums import driver as piece_sums
 from goco_mpi.protocol.membership import limits
 from goco_mpi.mpi.start import MPI
 

@@ -20,8 +20,8 @@ from goco_mpi import PCA, LogisticRegression, Ridge
 from goco_mpi.config.schema import DataConfig, replace
 from goco_mpi.data.store_writer import make_store
 from goco_mpi.estimators import fit_input
+from goco_mpi.exact_sums.fit_ranks import FitRanks
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.standby.fit_ranks import FitRanks
 from goco_mpi.pieces.sums import Computation
 from goco_mpi.record import fit_directory
 

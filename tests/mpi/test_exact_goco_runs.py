@@ -12,7 +12,7 @@ from whole_runs import LOGISTIC, MANY_ROUNDS
 import goco_mpi
 from goco_mpi import train
 from goco_mpi.cli.main import main
-from goco_mpi.core.share_models import grid
+from goco_mpi.core.exact_goco import grid
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay

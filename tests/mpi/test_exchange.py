@@ -15,16 +15,16 @@ from mpi4py import MPI
 
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
+from goco_mpi.core.exchange.allreduce_exchange import N_STATUS_NUMBERS
+from goco_mpi.core.exchange.messages import HEADER_SIZE
 from goco_mpi.data.readers import locate
-from goco_mpi.mpi.gossip.gossip_transport import TAG
-from goco_mpi.mpi.run.gossip.allreduce_transport import AllreduceTransport
-from goco_mpi.mpi.run.gossip.driver import drive
-from goco_mpi.mpi.run.loading import load
-from goco_mpi.mpi.run.setup import Control, RankInput
-from goco_mpi.mpi.run.training import graph_of, set_up
 from goco_mpi.mpi.session import Session
-from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
-from goco_mpi.protocol.gossip.messages import HEADER_SIZE
+from goco_mpi.run.gossip.allreduce_transport import AllreduceTransport
+from goco_mpi.run.gossip.driver import drive
+from goco_mpi.run.gossip.gossip_transport import TAG
+from goco_mpi.run.loading import load
+from goco_mpi.run.setup import Control, RankInput
+from goco_mpi.run.training import graph_of, set_up
 
 INF = math.inf
 

@@ -4,8 +4,8 @@ import pytest
 from experiment_tables import plain
 
 from goco_mpi import train
-from goco_mpi.mpi.run import finish
 from goco_mpi.record.checkpoint_files import CheckpointFiles
+from goco_mpi.run import finish
 
 pytestmark = pytest.mark.mpi(min_size=1)
 

@@ -8,10 +8,10 @@ import pytest
 from goco_mpi import train
 from goco_mpi.data import first_look, penalty_trial
 from goco_mpi.errors import InputError
-from goco_mpi.mpi.run import first_answer as module
-from goco_mpi.mpi.run.checkpoint import job_experiment
-from goco_mpi.mpi.run.first_answer import first_answer
 from goco_mpi.record.run_directory import read_run
+from goco_mpi.run import first_answer as module
+from goco_mpi.run.checkpoint import job_experiment
+from goco_mpi.run.first_answer import first_answer
 
 pytestmark = pytest.mark.mpi(min_size=2)
 LIMIT_S = 60.0

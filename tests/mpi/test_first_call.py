@@ -35,7 +35,7 @@ def done():
 
 class Finder:
     def find_spec(self, name, *_):
-        if name == "goco_mpi.protocol.standby":
+        if name == "goco_mpi.exact_sums.rules":
             hold("import")
 
 

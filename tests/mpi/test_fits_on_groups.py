@@ -21,8 +21,8 @@ from test_estimators import ESTIMATORS, ORIGINALS
 import goco_mpi
 from goco_mpi import Ridge
 from goco_mpi.errors import RunError
+from goco_mpi.exact_sums import driver as piece_sums
 from goco_mpi.mpi.membership import waiting
-from goco_mpi.mpi.standby import piece_sums
 from goco_mpi.record import fit_directory
 
 WORLD = MPI.COMM_WORLD

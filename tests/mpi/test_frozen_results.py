@@ -13,13 +13,13 @@ from sklearn.preprocessing import scale
 
 from goco_mpi import load_model, minimize, train
 from goco_mpi.config.layout import lay_out
-from goco_mpi.core.attendance import Attendance
 from goco_mpi.linear.remaining_error import LossChecks
-from goco_mpi.mpi.run.gossip import tolerance_check
-from goco_mpi.mpi.run.gossip.tolerance_check import ToleranceCheck
+from goco_mpi.protocol.attendance import Attendance
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record import checkpoint_files, resumable
 from goco_mpi.record.run_directory import read_run
+from goco_mpi.run.gossip import tolerance_check
+from goco_mpi.run.gossip.tolerance_check import ToleranceCheck
 from goco_mpi.simulate.replay_run import replay
 
 WORLD = MPI.COMM_WORLD

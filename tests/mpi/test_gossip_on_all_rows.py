@@ -88,7 +88,7 @@ def test_a_run_that_ends_at_its_own_time_limit_is_scored(run, monkeypatch):
         if rank.round >= 5:
             rank.stop("time_limit_s")
 
-    monkeypatch.setattr("goco_mpi.mpi.stop.stop_conditions.StopConditions.after_round", stop_after_some_rounds)
+    monkeypatch.setattr("goco_mpi.run.stop_conditions.StopConditions.after_round", stop_after_some_rounds)
     result, out = run({"kind": "goco", **WAITING})
     assert read_run(out).run["result"]["stopped_by"] == "time_limit_s"
     assert result.test_score is not None

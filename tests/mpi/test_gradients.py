@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from goco_mpi.core.gradient_work import FinishedGradient
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.stragglers import Injection, StragglerModel
-from goco_mpi.mpi.run.gossip import driver
-from goco_mpi.mpi.run.gossip.driver import TimedGradientWork
-from goco_mpi.protocol.gradient_work import FinishedGradient
+from goco_mpi.run.gossip import driver
+from goco_mpi.run.gossip.driver import TimedGradientWork
 
 POLICIES = ("drop", "partial", "reuse", "wait")
 N_PARAMS = 6

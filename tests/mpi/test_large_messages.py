@@ -39,7 +39,7 @@ def test_ranks_exchange_objects_with_some_others(session, monkeypatch):
 
 @pytest.mark.parametrize("equal", [True, False])
 def test_no_rank_allocates_the_parameters_of_all(session, monkeypatch, equal):
-    from goco_mpi.mpi.run import stacked_params
+    from goco_mpi.run import stacked_params
 
     monkeypatch.setattr(stacked_params, "STACKED_BYTES", 100)
     rows = [np.arange(50.0) + (0 if equal else rank) for rank in range(session.size)]
@@ -54,7 +54,7 @@ def test_no_rank_allocates_the_parameters_of_all(session, monkeypatch, equal):
 def test_a_program_may_change_large_stacked_parameters(session, monkeypatch, tmp_path, has_directory):
     from goco_mpi import train
 
-    monkeypatch.setattr("goco_mpi.mpi.run.stacked_params.STACKED_BYTES", 1)
+    monkeypatch.setattr("goco_mpi.run.stacked_params.STACKED_BYTES", 1)
     experiment = {"rounds": 2, "data": {"source": "synthetic"}, "model": {"kind": "least_squares"}}
     result = train(experiment, out=session.comm.bcast(tmp_path / "run") if has_directory else None)
     if session.root:

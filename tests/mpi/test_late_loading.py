@@ -12,6 +12,7 @@ from experiment_tables import plain
 
 from goco_mpi import LogisticRegression, LogisticRegressionCV, train
 from goco_mpi.cli.main import main
+from goco_mpi.core.exchange.wait_policy import WaitPolicy
 from goco_mpi.data import load, parsed_source, readers, slow_readers
 from goco_mpi.data.files import text_files
 from goco_mpi.data.readers.tables import TableSource
@@ -20,10 +21,9 @@ from goco_mpi.errors import InputError
 from goco_mpi.mpi import polling
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.timely_ranks import TimelyRanks
-from goco_mpi.mpi.run import same_data
-from goco_mpi.mpi.run.gossip.preconditioner_set_up import PreconditionerSetUp
-from goco_mpi.protocol.gossip.wait_policy import WaitPolicy
 from goco_mpi.record import memory
+from goco_mpi.run import same_data
+from goco_mpi.run.gossip.preconditioner_set_up import PreconditionerSetUp
 
 pytestmark = pytest.mark.mpi(min_size=2)
 

@@ -9,7 +9,7 @@ import contextlib, os, signal, time, tracemalloc
 import numpy as np, scipy.sparse, goco_mpi
 from mpi4py import MPI
 from goco_mpi.mpi.membership.waiting import RankWait
-from goco_mpi.protocol.standby import flow_control
+from goco_mpi.exact_sums.rules import flow_control
 flow_control.WINDOW_BYTES = 1 << 21
 kind, fault, rank, length = "{kind}", "{fault}", MPI.COMM_WORLD.rank, 50_000
 rows = scipy.sparse.eye(2, length, format="csr")

@@ -17,10 +17,10 @@ from goco_mpi.data.readers import open_source
 from goco_mpi.data.store_writer import make_store
 from goco_mpi.errors import InputError
 from goco_mpi.linear.objectives import WeightedRows
-from goco_mpi.mpi.run.setup import Control
-from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
 from goco_mpi.record.run_directory import read_run, write_run
+from goco_mpi.run.setup import Control
+from goco_mpi.run.training import train_experiment
 from goco_mpi.simulate.replay_run import replay
 
 GENERATED = {

@@ -6,9 +6,9 @@ import sklearn.linear_model
 from sklearn.datasets import load_breast_cancer
 
 from goco_mpi import LinearRegression, LogisticRegression, standby_sum, train
+from goco_mpi.exact_sums.fit_ranks import FitRanks
 from goco_mpi.linear import objectives
 from goco_mpi.linear.solvers.step_history import StepHistory
-from goco_mpi.mpi.standby.fit_ranks import FitRanks
 from goco_mpi.record.run_directory import read_run
 
 X, Y = load_breast_cancer(return_X_y=True)
@@ -23,7 +23,7 @@ def rounded(values, rank):
 def sums(session, monkeypatch):
     """Sums of this test alone, as mixed ranks stay mixed for the rest of their job."""
     sums, direction = FitRanks(session.comm.plain), StepHistory.direction
-    monkeypatch.setattr("goco_mpi.mpi.standby.group_ranks.job_ranks", lambda for_gossip: sums)
+    monkeypatch.setattr("goco_mpi.exact_sums.group_ranks.job_ranks", lambda for_gossip: sums)
 
     def own_direction(*arguments):
         step, slope = yield from direction(*arguments)

@@ -8,11 +8,11 @@ import pytest
 
 from goco_mpi import standby_sum
 from goco_mpi.errors import InputError, RunError
+from goco_mpi.exact_sums.driver import PieceSums
+from goco_mpi.exact_sums.fit_ranks import FitRanks
 from goco_mpi.linear.objectives.matrix import Matrix
 from goco_mpi.mpi import broadcast_transport
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.standby.fit_ranks import FitRanks
-from goco_mpi.mpi.standby.piece_sums import PieceSums
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.terms import SparseTerm
 

@@ -10,12 +10,12 @@ from goco_mpi import train
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core import topology
 from goco_mpi.errors import InputError
-from goco_mpi.mpi.run.gossip.preconditioner_set_up import SUMS_PER_LOOK, PreconditionerSetUp
-from goco_mpi.mpi.run.setup import Control
-from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.pieces.sums import Computation
 from goco_mpi.record.run_directory import read_params, read_run
+from goco_mpi.run.gossip.preconditioner_set_up import SUMS_PER_LOOK, PreconditionerSetUp
+from goco_mpi.run.setup import Control
+from goco_mpi.run.training import train_experiment
 from goco_mpi.simulate.replay_run import replay
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
@@ -40,7 +40,7 @@ def test_a_run_ends_as_its_simulation(session):
 @pytest.mark.mpi(min_size=1)
 def test_two_sums_judge_a_run_as_its_simulation(session, monkeypatch):
     monkeypatch.setattr("goco_mpi.config.layout.MIN_ROWS_WITHOUT_PROOF", 0)
-    monkeypatch.delattr("goco_mpi.mpi.run.sums_after_rounds.with_exact_sums")
+    monkeypatch.delattr("goco_mpi.run.sums_after_rounds.with_exact_sums")
     config = parse_config(SCRIPTED | {"rounds": 3})
     outcome = train_experiment(session, config, Control())
     if outcome is not None:

@@ -10,9 +10,9 @@ from driven_gossip import Gossip, ring
 
 from goco_mpi.config.reading import parse_config
 from goco_mpi.mpi.progress_thread import ProgressThread
-from goco_mpi.mpi.run.setup import Control
-from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
+from goco_mpi.run.setup import Control
+from goco_mpi.run.training import train_experiment
 
 GUARD_S = 30.0
 """Time limit for calls that would hang after a mistake."""

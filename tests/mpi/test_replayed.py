@@ -22,14 +22,14 @@ from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.push_pull import PushPull, PushPullState
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError
-from goco_mpi.mpi.run.setup import Control
-from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.stop.stop_conditions import StopConditions
 from goco_mpi.protocol.observer import CallAfterRound, Observer
 from goco_mpi.record.events import NONE, Events
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.run_directory import read_run, write_run
+from goco_mpi.run.setup import Control
+from goco_mpi.run.stop_conditions import StopConditions
+from goco_mpi.run.training import train_experiment
 from goco_mpi.simulate.replay_events import replay_gossip
 from goco_mpi.simulate.replay_run import MAX_TOLERANCE, TOLERANCE, replay
 

@@ -10,9 +10,9 @@ import pytest
 from experiment_tables import plain
 
 from goco_mpi import train
-from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.run_directory import read_run
+from goco_mpi.run.checkpoint.checkpoint_writer import CheckpointWriter
 
 pytestmark = pytest.mark.mpi(min_size=2)
 METHODS = {

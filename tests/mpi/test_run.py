@@ -15,32 +15,32 @@ from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import StopConfig
 from goco_mpi.core import topology
-from goco_mpi.core.attendance import Attendance
+from goco_mpi.core.exchange.allreduce_exchange import N_STATUS_NUMBERS
+from goco_mpi.core.exchange.messages import HEADER_SIZE
+from goco_mpi.core.exchange.vector_exchange import VectorExchange
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.goco import Goco
 from goco_mpi.core.mixing import Mixing, Received
+from goco_mpi.core.rounds import RankRounds, Worker
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.linear.objectives import LeastSquares, WeightedRows
-from goco_mpi.mpi.run import evaluate
-from goco_mpi.mpi.run.gossip.driver import TimedGradientWork, drive
-from goco_mpi.mpi.run.setup import Control
-from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.stop.stop_conditions import StopConditions
-from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
+from goco_mpi.protocol.attendance import Attendance
 from goco_mpi.protocol.counters import CumulativeCost, ExchangeCounts
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.exchange import VectorExchange
-from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.protocol.observer import CallAfterRound, Observer
-from goco_mpi.protocol.rounds import RankRounds, Worker
 from goco_mpi.record.events import NONE, Events
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.recorders import EventRecorder, Snapshots
+from goco_mpi.run import evaluate
+from goco_mpi.run.gossip.driver import TimedGradientWork, drive
+from goco_mpi.run.setup import Control
+from goco_mpi.run.stop_conditions import StopConditions
+from goco_mpi.run.training import train_experiment
 
 INF = math.inf
 

@@ -19,7 +19,7 @@ from goco_mpi.data import readers, standardize
 from goco_mpi.data.files import text_files
 from goco_mpi.data.tables.encoding import Encoding
 from goco_mpi.errors import InputError
-from goco_mpi.mpi.run import same_data, training
+from goco_mpi.run import same_data, training
 
 pytestmark = pytest.mark.mpi(min_size=1)
 RNG = np.random.default_rng(0)

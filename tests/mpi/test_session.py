@@ -15,9 +15,9 @@ from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import GocoError, InputError, RunError
 from goco_mpi.mpi import session as session_module
 from goco_mpi.mpi.launcher import Launch
-from goco_mpi.mpi.run.setup import Control
-from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
+from goco_mpi.run.setup import Control
+from goco_mpi.run.training import train_experiment
 
 SMALL = {
     "rounds": 10,

@@ -8,10 +8,10 @@ from resumed_runs import resumed_in
 from resumption import leave_only
 
 from goco_mpi import train
+from goco_mpi.exact_sums.rules.computations import Computations
 from goco_mpi.pieces.slices import Slices
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.standby.computations import Computations
 from goco_mpi.record import checkpoint_files, resumable
 from goco_mpi.record.run_directory import read_result_params, read_run
 from goco_mpi.simulate.replay_run import replay
@@ -129,7 +129,7 @@ def test_a_killed_run_resumes_from_a_checkpoint_by_time(session, out):
             self.seconds = float(rank.round)
 
     tables, clock = {**TABLES, "checkpoint": {"every_s": 13.0}}, Clock()
-    with mock.patch("goco_mpi.mpi.run.sums.sum_checkpoints.time", perf_counter=lambda: clock.seconds):
+    with mock.patch("goco_mpi.run.sums.sum_checkpoints.time", perf_counter=lambda: clock.seconds):
         train({**tables, "rounds": 15}, observers=[clock], out=out)
     leave_only(session, out, 1)
     resumed = train(tables, out=out, resume=True)

@@ -6,8 +6,8 @@ import pytest
 from mpi4py import MPI
 
 from goco_mpi import train
-from goco_mpi.mpi.run.gossip.gossip_engine import GossipEngine
 from goco_mpi.record import slow_ranks
+from goco_mpi.run.gossip.gossip_engine import GossipEngine
 
 
 @pytest.mark.medium

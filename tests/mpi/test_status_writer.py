@@ -10,9 +10,9 @@ import numpy as np
 import pytest
 
 from goco_mpi.mpi.output import StatusFile
-from goco_mpi.mpi.run.status_writer import LOSS_TIME_FRACTION, LossClock, StatusWriter
 from goco_mpi.protocol.counters import GradientCounts
 from goco_mpi.record import status_files
+from goco_mpi.run.status_writer import LOSS_TIME_FRACTION, LossClock, StatusWriter
 
 
 def walk(clock: LossClock, n_rounds: int, loss_s: float, round_s: float) -> list[int]:

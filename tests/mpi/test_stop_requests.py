@@ -39,7 +39,7 @@ SETTING_UP = """\
 import os, pathlib, sys, time
 from goco_mpi.cli.main import main
 from goco_mpi.mpi import launcher
-from goco_mpi.mpi.run import training
+from goco_mpi.run import training
 load = training.load
 def slowly(*arguments):
     rank = launcher.inspect().rank

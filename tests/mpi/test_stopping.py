@@ -12,20 +12,20 @@ from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import StopConfig, replace
 from goco_mpi.core import topology
+from goco_mpi.core.gradient_work import FinishedGradient
 from goco_mpi.core.methods import Gradient
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError
-from goco_mpi.mpi.run.gossip.allreduce_transport import AllreduceTransport
-from goco_mpi.mpi.run.setup import Control
-from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.stop.signals import StopSignals
-from goco_mpi.mpi.stop.stop_conditions import StopConditions
 from goco_mpi.mpi.stop.stop_requests import StopRequests
-from goco_mpi.protocol.gradient_work import FinishedGradient
 from goco_mpi.protocol.observed_rounds import LastRound
 from goco_mpi.protocol.observer import CallAfterRound
 from goco_mpi.record.outcome import Outcome
+from goco_mpi.run.gossip.allreduce_transport import AllreduceTransport
+from goco_mpi.run.setup import Control
+from goco_mpi.run.stop_conditions import StopConditions
+from goco_mpi.run.training import train_experiment
 
 INF = math.inf
 GUARD_S = 60.0

@@ -17,22 +17,22 @@ from scripted_failures import FailureScript, run, script, stacked_step
 
 from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.reading import parse_config
+from goco_mpi.core.exchange.gossip_exchange import GossipExchange, GossipOptions
+from goco_mpi.core.gradient_work import GradientWork
 from goco_mpi.core.local_objective import LocalObjective
+from goco_mpi.core.rounds import RankRounds, Worker
 from goco_mpi.data.problem import load_problem
-from goco_mpi.mpi.gossip import gossip_connection
-from goco_mpi.mpi.gossip.gossip_transport import FaultTolerantTransport
 from goco_mpi.mpi.membership import presence
 from goco_mpi.mpi.polling import wait
-from goco_mpi.mpi.run import setup, training
-from goco_mpi.mpi.run.gossip.gossip_failures import GossipFailureHandler
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.stop.stop_conditions import StopConditions
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions
-from goco_mpi.protocol.gradient_work import GradientWork
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.rounds import RankRounds, Worker
 from goco_mpi.record.outcome import Outcome
+from goco_mpi.run import setup, training
+from goco_mpi.run.gossip import gossip_connection
+from goco_mpi.run.gossip.gossip_failures import GossipFailureHandler
+from goco_mpi.run.gossip.gossip_transport import FaultTolerantTransport
+from goco_mpi.run.stop_conditions import StopConditions
 
 INF = math.inf
 

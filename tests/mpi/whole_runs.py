@@ -7,9 +7,9 @@ import numpy as np
 import pytest
 
 from goco_mpi.config.schema import RunConfig
+from goco_mpi.core.rounds import RankRounds
 from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.rounds import RankRounds
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.run_directory import read_run, write_run
 from goco_mpi.simulate.replay_run import replay

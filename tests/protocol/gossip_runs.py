@@ -7,19 +7,20 @@ from functools import partial
 import numpy as np
 from network import LONG_S, Network, Transport
 
+from goco_mpi.core.exchange.channels import ReceiveChannel, SendChannel
+from goco_mpi.core.exchange.failure_detector import FailureDetector
+from goco_mpi.core.exchange.gossip_exchange import GossipExchange, GossipOptions, Neighbor
+from goco_mpi.core.exchange.messages import HEADER_SIZE, N_TIMING_FIELDS, SenderStatus
+from goco_mpi.core.exchange.wait_policy import message_deadline
+from goco_mpi.core.gradient_work import GradientWork
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods import Method, State, WorkerContext
 from goco_mpi.core.mixing import Mixing
+from goco_mpi.core.rounds import RankRounds, Worker
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.protocol.actions import Wait
-from goco_mpi.protocol.deadline import Deadline, message_deadline
-from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel
-from goco_mpi.protocol.gossip.failure_detector import FailureDetector
-from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions, Neighbor
-from goco_mpi.protocol.gossip.messages import HEADER_SIZE, N_TIMING_FIELDS, SenderStatus
-from goco_mpi.protocol.gradient_work import GradientWork
+from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.rounds import RankRounds, Worker
 
 BLOCK_S, N_BLOCKS = 0.05, 2
 OWN_WEIGHT, LONG_PAUSE_S, MUTED_ROUNDS = 1 / 3, 2.5, 13
@@ -31,7 +32,7 @@ LENGTH = 4
 
 
 class Channels(Transport):
-    """The transport of gossip; see `goco_mpi.mpi.gossip.gossip_transport`.
+    """The transport of gossip; see `goco_mpi.run.gossip.gossip_transport`.
 
     A send to a suspect is synchronous. Others are complete at once, as MPI buffers short messages.
     """

@@ -10,8 +10,8 @@ import numpy as np
 from network import LONG_S, Broadcast, Network
 
 from goco_mpi.errors import RunError
-from goco_mpi.protocol.mean.partial_mean import PartialMean
-from goco_mpi.protocol.mean.step_orders import STEPS, Kind, Order, Report, Waiting
+from goco_mpi.partial_means.rules.partial_mean import PartialMean
+from goco_mpi.partial_means.rules.step_orders import STEPS, Kind, Order, Report, Waiting
 
 GRADIENT_S = 0.1
 SEND_LIMIT_S = 0.05

@@ -17,11 +17,11 @@ from sum_runs import SumRun
 
 from goco_mpi.compute import fused
 from goco_mpi.core.methods.lbfgs import Lbfgs
+from goco_mpi.exact_sums.rules import sum_messages
 from goco_mpi.linear.solvers import checks, line_search, preconditioner, step_history
 from goco_mpi.pieces.column_terms import ColumnTerm
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.terms import dense
-from goco_mpi.protocol.standby import sum_messages
 
 
 def rounded(values, processor):

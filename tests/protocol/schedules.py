@@ -10,7 +10,7 @@ from mean_runs import MeanRun
 from network import FOR_EVER, LONG_S, Schedule, Stop
 from sum_runs import Choices, ChoicesInRounds
 
-from goco_mpi.protocol.mean.step_orders import Waiting
+from goco_mpi.partial_means.rules.step_orders import Waiting
 
 SWEPT = {
     "mean": partial(MeanRun, n_steps=4),

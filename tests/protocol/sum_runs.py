@@ -12,6 +12,10 @@ from network import FOR_EVER, LONG_S, Broadcast, Network, Schedule, Stop
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.errors import RunError
+from goco_mpi.exact_sums.rules.agreement import LOST_QUORUM
+from goco_mpi.exact_sums.rules.computations import Computations
+from goco_mpi.exact_sums.rules.sum_messages import MAX_WHOLE_SIZE, Kind
+from goco_mpi.exact_sums.rules.sum_rounds import SumRounds
 from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.linear.solvers.start import Start
 from goco_mpi.linear.solvers.state import Ending
@@ -20,10 +24,6 @@ from goco_mpi.pieces.sums import Computation, Reached, Share, Sum, Team, agreed
 from goco_mpi.pieces.terms import SparseTerm
 from goco_mpi.protocol.actions import Call, ComputePiece
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.standby.agreement import LOST_QUORUM
-from goco_mpi.protocol.standby.computations import Computations
-from goco_mpi.protocol.standby.sum_messages import MAX_WHOLE_SIZE, Kind
-from goco_mpi.protocol.standby.sum_rounds import SumRounds
 
 PIECE_S, CALL_S, LATENCY_S = 1e-3, 2e-4, 2e-4
 LOOK_S = 0.2
@@ -50,7 +50,7 @@ class Rank:
 
 
 class SumRun:
-    """Ranks that do what `goco_mpi.mpi.standby.piece_sums.SumDriver` does. A subclass has their `program`.
+    """Ranks that do what `goco_mpi.exact_sums.driver.SumDriver` does. A subclass has their `program`.
 
     Messages only move while a rank computes if it has a ``thread``.
     """

@@ -7,14 +7,14 @@ import pytest
 from network import FOR_EVER, LONG_S, Schedule, Stop
 from sum_runs import Choices
 
+from goco_mpi.exact_sums.rules.agreement import LOST_QUORUM, Agreement, _Proposal
+from goco_mpi.exact_sums.rules.computations import Computations
+from goco_mpi.exact_sums.rules.sum_messages import Kind
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.sums import Computation, Sum
 from goco_mpi.protocol.actions import Call, Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.quorum import Quorum
-from goco_mpi.protocol.standby.agreement import LOST_QUORUM, Agreement, _Proposal
-from goco_mpi.protocol.standby.computations import Computations
-from goco_mpi.protocol.standby.sum_messages import Kind
 
 pytestmark = pytest.mark.variants("all")
 

@@ -14,11 +14,11 @@ from network import FOR_EVER, LONG_S, Schedule, Stop
 from small_problems import PROBLEMS
 from sum_runs import ChoicesInRounds, SumRun, Totals
 
+from goco_mpi.exact_sums.rules import catching_up
 from goco_mpi.linear.solvers.solver import minimize
 from goco_mpi.linear.solvers.state import Ending, SolverState, Watch
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.sums import Computation, Share, Sum, Team, agreed
-from goco_mpi.protocol.standby import catching_up
 from goco_mpi.record.recorders import Snapshots
 
 LENGTH = 2400

@@ -8,8 +8,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel
-from goco_mpi.protocol.gossip.messages import (
+from goco_mpi.core.exchange.channels import ReceiveChannel, SendChannel
+from goco_mpi.core.exchange.messages import (
     HEADER_SIZE,
     N_TIMING_FIELDS,
     RUNNING,

@@ -11,14 +11,14 @@ from small_problems import PROBLEMS
 from sum_runs import Choices, Totals
 from test_catching_up import bits, entered  # noqa: F401  (only three sums are kept)
 
+from goco_mpi.exact_sums.rules import standby_sum
+from goco_mpi.exact_sums.rules.catching_up import CatchingUp
+from goco_mpi.exact_sums.rules.computations import Computations
+from goco_mpi.exact_sums.rules.sum_messages import Kind
 from goco_mpi.pieces.deal import JobSize, Node, dealt
 from goco_mpi.pieces.piece_holders import PieceHolders, default_n_pieces
 from goco_mpi.pieces.sums import Computation, Share
 from goco_mpi.protocol.array_messages import Message
-from goco_mpi.protocol.standby import standby_sum
-from goco_mpi.protocol.standby.catching_up import CatchingUp
-from goco_mpi.protocol.standby.computations import Computations
-from goco_mpi.protocol.standby.sum_messages import Kind
 
 
 @pytest.fixture(autouse=True)

@@ -3,7 +3,7 @@
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from goco_mpi.protocol.gossip.failure_detector import MAX_ROUNDS_TO_TRUST, ROUNDS_TO_TRUST, FailureDetector
+from goco_mpi.core.exchange.failure_detector import MAX_ROUNDS_TO_TRUST, ROUNDS_TO_TRUST, FailureDetector
 
 IN_TIME, LATE = False, True
 

@@ -7,9 +7,9 @@ import pytest
 from network import FOR_EVER, LONG_S, Schedule, Stop
 from sum_runs import SumRun
 
+from goco_mpi.exact_sums.rules import agreement, flow_control
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.sums import Computation, Sum
-from goco_mpi.protocol.standby import agreement, flow_control
 
 LENGTH, WINDOW_CALLS, N_CALLS = 20_000, 5, 40
 CALLS = "total", "agree", "run"

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from goco_mpi.protocol.gossip.grace import Grace, Unevenness
+from goco_mpi.core.exchange.grace import Grace, Unevenness
 
 
 def waits(uneven, reports, own_s=0.001):

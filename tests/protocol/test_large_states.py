@@ -5,8 +5,8 @@ import pytest
 from mean_runs import MeanRun
 from network import LONG_S, Schedule, Stop
 
-from goco_mpi.protocol.mean.state_transfer import VectorState
-from goco_mpi.protocol.mean.step_orders import Kind, Waiting
+from goco_mpi.partial_means.rules.state_transfer import VectorState
+from goco_mpi.partial_means.rules.step_orders import Kind, Waiting
 
 N_MORE = 2_000_000
 GRADIENT_S = 1e-3

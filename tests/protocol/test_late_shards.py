@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 
 from goco_mpi.core.custom_objective import CustomObjective
+from goco_mpi.core.gradient_work import GradientWork
 from goco_mpi.core.stragglers import Injection, StragglerModel
-from goco_mpi.protocol.gradient_work import GradientWork
 
 
 class Recorded:

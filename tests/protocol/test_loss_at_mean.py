@@ -7,8 +7,8 @@ import random
 import numpy as np
 import pytest
 
+from goco_mpi.core.exchange.loss_at_mean import MEAN, MIN_PATIENCE, PART, STOP_ROUNDS, LossAtMean
 from goco_mpi.linear.remaining_error import LossChecks
-from goco_mpi.protocol.gossip.loss_at_mean import MEAN, MIN_PATIENCE, PART, STOP_ROUNDS, LossAtMean
 
 TOLERANCE = 0.07
 CALM_END = 358

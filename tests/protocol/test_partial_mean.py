@@ -7,10 +7,10 @@ import pytest
 from mean_runs import MeanRun
 from network import FOR_EVER, Schedule, Stop
 
+from goco_mpi.partial_means.rules import step_sum
+from goco_mpi.partial_means.rules.partial_mean import PartialMean
+from goco_mpi.partial_means.rules.step_orders import STEPS, Kind, Order, Report, Waiting
 from goco_mpi.protocol.array_messages import Message
-from goco_mpi.protocol.mean import step_sum
-from goco_mpi.protocol.mean.partial_mean import PartialMean
-from goco_mpi.protocol.mean.step_orders import STEPS, Kind, Order, Report, Waiting
 
 pytestmark = pytest.mark.variants(1)
 

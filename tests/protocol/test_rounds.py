@@ -6,20 +6,20 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 import pytest
 
+from goco_mpi.core.exchange.channels import ReceiveChannel, SendChannel
+from goco_mpi.core.exchange.failure_detector import FailureDetector
+from goco_mpi.core.exchange.gossip_exchange import GossipExchange, GossipOptions, Neighbor
+from goco_mpi.core.exchange.messages import HEADER_SIZE, N_TIMING_FIELDS, RUNNING, SendBuffer, SenderStatus
+from goco_mpi.core.gradient_work import GradientWork
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.goco import Goco
 from goco_mpi.core.mixing import Mixing
+from goco_mpi.core.rounds import RankRounds, Worker
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.protocol.actions import Compute, Wait
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel
-from goco_mpi.protocol.gossip.failure_detector import FailureDetector
-from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions, Neighbor
-from goco_mpi.protocol.gossip.messages import HEADER_SIZE, N_TIMING_FIELDS, RUNNING, SendBuffer, SenderStatus
-from goco_mpi.protocol.gradient_work import GradientWork
 from goco_mpi.protocol.observer import CallAfterRound, Observer
-from goco_mpi.protocol.rounds import RankRounds, Worker
 from goco_mpi.record.recorders import TimelineRecorder
 
 STEP_SIZE = 0.5

@@ -9,6 +9,10 @@ from mixed_ranks import solve
 from network import FOR_EVER, LONG_S, Network, Stop
 from small_problems import PROBLEMS, SLICED, Linear
 
+from goco_mpi.exact_sums.rules import agreement
+from goco_mpi.exact_sums.rules.shares import Shares
+from goco_mpi.exact_sums.rules.standby_sum import StandbySum
+from goco_mpi.exact_sums.rules.sum_messages import Kind
 from goco_mpi.linear.solvers import hessian_sums
 from goco_mpi.linear.solvers.lbfgs import LbfgsState
 from goco_mpi.linear.solvers.solver import minimize
@@ -17,10 +21,6 @@ from goco_mpi.linear.solvers.state import Watch
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.slices import Slices
 from goco_mpi.pieces.sums import Computation
-from goco_mpi.protocol.standby import agreement
-from goco_mpi.protocol.standby.shares import Shares
-from goco_mpi.protocol.standby.standby_sum import StandbySum
-from goco_mpi.protocol.standby.sum_messages import Kind
 from goco_mpi.record.flatten import flatten, restore
 
 

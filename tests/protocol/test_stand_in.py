@@ -5,9 +5,9 @@ import pytest
 from network import LONG_S, Schedule, Stop
 from sum_runs import Choices, ChoicesInRounds, Totals
 
+from goco_mpi.exact_sums.rules.sum_messages import Kind
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.sums import Share, Sum
-from goco_mpi.protocol.standby.sum_messages import Kind
 
 HALF = 4, 5, 6, 7
 

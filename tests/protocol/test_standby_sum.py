@@ -9,13 +9,13 @@ from hypothesis import strategies as st
 from network import LONG_S, Schedule, Stop
 from sum_runs import Choices, random_totals, totals
 
+from goco_mpi.exact_sums.rules import sum_messages
+from goco_mpi.exact_sums.rules.patience import LATENCY_S, PATIENCE
+from goco_mpi.exact_sums.rules.standby_sum import StandbySum
+from goco_mpi.exact_sums.rules.sum_messages import Kind, bytes_of_round
 from goco_mpi.pieces.piece_holders import PieceHolders, default_n_pieces
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.array_messages import Message
-from goco_mpi.protocol.standby import sum_messages
-from goco_mpi.protocol.standby.patience import LATENCY_S, PATIENCE
-from goco_mpi.protocol.standby.standby_sum import StandbySum
-from goco_mpi.protocol.standby.sum_messages import Kind, bytes_of_round
 
 
 @given(

@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from goco_mpi.partial_means.rules import step_sum
+from goco_mpi.partial_means.rules.step_orders import Kind
+from goco_mpi.partial_means.rules.step_sum import MeanRoom, StepSum
 from goco_mpi.protocol.array_messages import Message, decode, encode
-from goco_mpi.protocol.mean import step_sum
-from goco_mpi.protocol.mean.step_orders import Kind
-from goco_mpi.protocol.mean.step_sum import MeanRoom, StepSum
 
 
 def members(n_ranks: int, n_numbers: int, dtype: str, halves: bool = False) -> list[StepSum]:

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from goco_mpi.core.exchange.failure_detector import FailureDetector
+from goco_mpi.core.exchange.wait_policy import MAX_START_SKEW_S, NETWORK_WEIGHT, WaitPolicy
 from goco_mpi.protocol.deadline import TIME_SLICES_S, Deadline
-from goco_mpi.protocol.gossip.failure_detector import FailureDetector
-from goco_mpi.protocol.gossip.wait_policy import MAX_START_SKEW_S, NETWORK_WEIGHT, WaitPolicy
 
 
 def neighbor(**received):

@@ -23,11 +23,11 @@ from benchmarks.measuring import Setup
 from benchmarks.memory import Growth, beyond_data, growth
 from benchmarks.recovery import recovery, rounds_to_trust
 from goco_mpi.compute import threads
+from goco_mpi.core.exchange.failure_detector import ROUNDS_TO_TRUST
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.data.tasks import in_order
 from goco_mpi.errors import RunError
 from goco_mpi.linear import objectives
-from goco_mpi.protocol.gossip.failure_detector import ROUNDS_TO_TRUST
 from goco_mpi.record.events import NONE, Events
 from goco_mpi.simulate.matrix import stacked_method
 from goco_mpi.simulate.matrix_rounds import simulate

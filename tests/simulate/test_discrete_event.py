@@ -11,14 +11,14 @@ from hypothesis import strategies as st
 
 from goco_mpi.core import mixing_matrix, topology
 from goco_mpi.core.cost_model import CostModel
+from goco_mpi.core.exchange.allreduce_exchange import N_STATUS_NUMBERS
+from goco_mpi.core.exchange.messages import HEADER_SIZE
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.goco import Goco
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.linear.objectives import LeastSquares, WeightedRows
-from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
-from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.simulate.replay_events import replay_gossip
 from goco_mpi.simulate.simulated_rounds import Simulation
 from goco_mpi.simulate.timed import Network, Pacing

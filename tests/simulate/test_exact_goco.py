@@ -11,9 +11,9 @@ from sklearn.datasets import dump_svmlight_file, load_breast_cancer, load_diabet
 
 from benchmarks.stalls import time_to
 from goco_mpi.core.cost_model import CostModel
+from goco_mpi.core.exact_goco import hessian
 from goco_mpi.core.methods import Gradient
 from goco_mpi.core.mixing import Received
-from goco_mpi.core.share_models import hessian
 from goco_mpi.errors import InputError
 from goco_mpi.simulate.planning.candidates import Planner
 from goco_mpi.simulate.replay_events import replay_gossip

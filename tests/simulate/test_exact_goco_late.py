@@ -5,10 +5,10 @@ import pytest
 from experiment_tables import plain_config
 from sklearn.linear_model import LogisticRegression, TweedieRegressor
 
+from goco_mpi.core.exact_goco.held_shares import HeldShares
+from goco_mpi.core.exact_goco.model import Point
 from goco_mpi.core.methods import Gradient
 from goco_mpi.core.mixing import Received
-from goco_mpi.core.share_models.held_shares import HeldShares
-from goco_mpi.core.share_models.model import Point
 from goco_mpi.linear.objectives import Tweedie
 from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment
 

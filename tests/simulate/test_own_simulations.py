@@ -16,8 +16,8 @@ from goco_mpi.config.layout import lay_out
 from goco_mpi.config.scaling import scaled
 from goco_mpi.data.own_model.own_problem import OwnProblem
 from goco_mpi.errors import InputError
-from goco_mpi.mpi.run.gossip.driver import TimedGradientWork
-from goco_mpi.mpi.run.gossip.gossip_engine import _pause_s
+from goco_mpi.run.gossip.driver import TimedGradientWork
+from goco_mpi.run.gossip.gossip_engine import _pause_s
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 from goco_mpi.simulate.sweeps.sweep_file import read_sweep

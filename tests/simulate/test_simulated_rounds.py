@@ -5,10 +5,10 @@ from hessians import hessian
 
 from goco_mpi.config.layout import lay_out
 from goco_mpi.core import metrics
+from goco_mpi.core.exchange.allreduce_exchange import N_STATUS_NUMBERS
+from goco_mpi.core.exchange.messages import HEADER_SIZE
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError
-from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
-from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.record.run_directory import HISTORY
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 

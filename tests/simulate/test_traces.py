@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 
 from goco_mpi.config.reading import parse_config
+from goco_mpi.core.exchange.messages import HEADER_SIZE
 from goco_mpi.errors import InputError
-from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.record.events import NONE
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.run_directory import read_run, write_run

@@ -12,7 +12,7 @@ from soak_budget import Budget, soak_parser
 sys.path.insert(0, str(Path(__file__).parents[1] / "protocol"))
 from sum_runs import random_totals
 
-from goco_mpi.protocol.standby import sum_messages
+from goco_mpi.exact_sums.rules import sum_messages
 from goco_mpi.simulate.timed.event_queue import rare_garbage_collection
 
 N_ROUNDS = 4

@@ -50,14 +50,14 @@ def experiment(rng: np.random.Generator, n_ranks: int, is_wide: bool) -> dict[st
 def train(seed: int, n_runs: int, kills: bool) -> None:
     """Train several times, and compare the parameters of all ranks."""
     import goco_mpi
+    from goco_mpi.exact_sums.rules import sum_messages
     from goco_mpi.linear.solvers import hessian_plan
     from goco_mpi.mpi import broadcast_transport
-    from goco_mpi.mpi.run import loading
     from goco_mpi.mpi.session import Session
     from goco_mpi.pieces import slices
     from goco_mpi.pieces.deal import JobSize
     from goco_mpi.protocol.observer import Observer
-    from goco_mpi.protocol.standby import sum_messages
+    from goco_mpi.run import loading
 
     rng = np.random.default_rng(seed)
     limits = [(sum_messages.MAX_WHOLE_SIZE, broadcast_transport.MAX_SHORT_BYTES), (8, 16)]

@@ -6,7 +6,7 @@ import pytest
 @pytest.fixture
 def no_rank_is_late(monkeypatch):
     """Let all ranks take part in each step, however busy this machine is."""
-    monkeypatch.setattr("goco_mpi.protocol.mean.step_times.FLOOR_S", 30.0)
+    monkeypatch.setattr("goco_mpi.partial_means.rules.step_times.FLOOR_S", 30.0)
 
 
 @pytest.fixture

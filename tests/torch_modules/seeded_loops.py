@@ -16,7 +16,7 @@ from torch.utils.checkpoint import checkpoint
 from torch.utils.data import DataLoader
 
 from goco_mpi.mpi import session
-from goco_mpi.protocol.mean import step_sum, step_times
+from goco_mpi.partial_means.rules import step_sum, step_times
 from goco_mpi.torch import DataParallel, Sampler, gradient_copies
 
 PATTERNS = (

@@ -34,7 +34,7 @@ def test_only_a_lower_loss_replaces_the_model():
 @pytest.mark.variants(2)
 @pytest.mark.parametrize(("leaves", "returns"), [(0, 3), (2, 5)], ids=["misses the best", "after the best"])
 def test_the_loop_of_the_manual_survives_a_new_leader(session, tmp_path, monkeypatch, capsys, leaves, returns):
-    monkeypatch.setattr("goco_mpi.protocol.mean.step_times.FLOOR_S", 1.0)
+    monkeypatch.setattr("goco_mpi.partial_means.rules.step_times.FLOOR_S", 1.0)
     monkeypatch.chdir(session.comm.bcast(tmp_path))
     weights, led = {}, []
 

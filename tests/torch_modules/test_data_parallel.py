@@ -11,8 +11,8 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 
 from goco_mpi.errors import InputError  # noqa: E402
 from goco_mpi.mpi.session import Session  # noqa: E402
-from goco_mpi.protocol.mean import step_times  # noqa: E402
-from goco_mpi.protocol.mean.step_orders import Kind  # noqa: E402
+from goco_mpi.partial_means.rules import step_times  # noqa: E402
+from goco_mpi.partial_means.rules.step_orders import Kind  # noqa: E402
 from goco_mpi.torch import DataParallel, Sampler  # noqa: E402
 
 SIZE = 240
@@ -175,10 +175,8 @@ def test_all_ranks_skip_a_step_with_an_infinite_gradient(session: Session) -> No
 @pytest.mark.usefixtures("no_rank_is_late")
 @pytest.mark.mpi(min_size=2)
 def test_the_first_gradients_leave_before_the_last_ones_are_computed(session: Session, monkeypatch) -> None:
-    monkeypatch.setattr(
-        "goco_mpi.mpi.mean.partial_means.TRANSFER_PERIOD_S", 3600.0
-    )  # the weights follow a bias at once
-    monkeypatch.setattr("goco_mpi.mpi.mean.partial_means.SEND_LIMIT_S", 30.0)  # no message of the last step is left
+    monkeypatch.setattr("goco_mpi.partial_means.driver.TRANSFER_PERIOD_S", 3600.0)  # the weights follow a bias at once
+    monkeypatch.setattr("goco_mpi.partial_means.driver.SEND_LIMIT_S", 30.0)  # no message of the last step is left
     sent = []
 
     class Watched(torch.autograd.Function):

@@ -8,7 +8,7 @@ import pytest
 
 torch = pytest.importorskip("torch", reason="torch is not installed")
 
-from goco_mpi.protocol.mean.bfloat16 import pack, unpack  # noqa: E402
+from goco_mpi.partial_means.rules.bfloat16 import pack, unpack  # noqa: E402
 from goco_mpi.torch.gradient_copies import GradientCopies  # noqa: E402
 
 

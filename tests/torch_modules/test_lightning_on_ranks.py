@@ -93,7 +93,7 @@ def test_early_stopping_and_checkpoints_include_a_late_rank(fit, session, slow, 
     import torch
     from lightning.pytorch.callbacks import EarlyStopping, ModelCheckpoint
 
-    monkeypatch.setattr("goco_mpi.protocol.mean.step_times.FLOOR_S", 0.3)
+    monkeypatch.setattr("goco_mpi.partial_means.rules.step_times.FLOOR_S", 0.3)
     released = []
 
     def stay_away(module, number):
@@ -254,7 +254,7 @@ def test_the_clock_of_one_rank_starts_a_common_validation(fit, session, monkeypa
 def test_max_time_ends_all_ranks_after_the_same_step(fit, session, monkeypatch):
     from lightning.pytorch.callbacks import Timer
 
-    monkeypatch.setattr("goco_mpi.protocol.mean.step_times.FLOOR_S", 0.3)
+    monkeypatch.setattr("goco_mpi.partial_means.rules.step_times.FLOOR_S", 0.3)
     timer, last = Timer("00:01:00:00"), session.size - 1
 
     def stay_away_and_let_time_pass(module, number):

@@ -86,7 +86,7 @@ def test_finish_finds_one_other_entry_of_a_large_tensor(session, monkeypatch, ca
 
 
 def test_a_late_rank_receives_groups_and_unfrozen_layers(session, monkeypatch, capsys):
-    monkeypatch.setattr("goco_mpi.protocol.mean.step_times.FLOOR_S", 0.3)
+    monkeypatch.setattr("goco_mpi.partial_means.rules.step_times.FLOOR_S", 0.3)
     model, _ = linear()
     model.weight.requires_grad_(False)
     optimizer, average = torch.optim.Adam([model.bias]), torch.optim.swa_utils.AveragedModel(model)
@@ -315,7 +315,7 @@ def test_random_shards_of_other_seeds_are_refused(session):
 
 
 def test_a_late_rank_receives_what_an_optimizer_keeps_by_name(session, monkeypatch, capsys):
-    monkeypatch.setattr("goco_mpi.protocol.mean.step_times.FLOOR_S", 1.0)
+    monkeypatch.setattr("goco_mpi.partial_means.rules.step_times.FLOOR_S", 1.0)
     model, optimizer = linear()
     optimizer.state.update(k=torch.zeros(1), nested={"n": 0}, rule=defaultdict(lambda: session.rank))
     parallel, n_own, n_led = DataParallel(model, optimizer, comm=session.comm.plain), 0, 0

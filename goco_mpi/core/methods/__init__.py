@@ -18,6 +18,8 @@ from goco_mpi.errors import InputError, check_one_of
 
 SHARED = ("adaptive_weights", "averaged", "base", "master", "options", "preconditioned")
 """The files of this folder that are no methods."""
+ELSEWHERE = {"goco_exact": "goco_mpi.core.exact_goco.method"}
+"""The modules of the values of ``method.kind`` that have their own interface in place of `Method`."""
 
 
 @functools.cache
@@ -29,7 +31,8 @@ def method_kinds() -> tuple[str, ...]:
     >>> "push_pull" in method_kinds(), "master" in method_kinds()
     (True, False)
     """
-    return tuple(module.name for module in pkgutil.iter_modules(__path__) if module.name not in SHARED)
+    files = {module.name for module in pkgutil.iter_modules(__path__)}.difference(SHARED)
+    return tuple(sorted(files | ELSEWHERE.keys()))
 
 
 def is_outside_method(kind: object) -> bool:
@@ -57,7 +60,7 @@ def method_class(kind: str) -> type[Method[Any]]:
     place, separator, name = kind.partition(":")
     if not separator:
         check_one_of("method.kind", kind, (*method_kinds(), "module:CLASS"))
-        place, name = f"{__name__}.{kind}", class_name(kind)
+        place, name = ELSEWHERE.get(kind, f"{__name__}.{kind}"), class_name(kind)
     try:
         found = getattr(importlib.import_module(place), name)
     except Exception as error:  # a module of others may raise anything

@@ -22,13 +22,13 @@ from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core import completion_rates, encoding
-from goco_mpi.core.attendance import MIN_GAP, is_silent
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.methods.base import Encoding, Gradient, Method, State, WorkerContext, Wrapper
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.silence import Silence
 from goco_mpi.core.step_limit import StepLimit
 from goco_mpi.errors import InputError
+from goco_mpi.protocol.attendance import MIN_GAP, is_silent
 
 
 @dataclass
@@ -66,7 +66,7 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
     silence : Silence, optional
         Finds the silent workers, in place of ``news_rounds``. Methods that restart, such as ``push_sum``, have none.
         The rate of a worker then fades without news, and a ``recent`` one is 0 as soon as the worker is silent
-        (`goco_mpi.core.attendance`).
+        (`goco_mpi.protocol.attendance`).
 
     Raises
     ------

@@ -6,6 +6,7 @@ noisy, and the average removes most of that. It needs no knowledge of the last r
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import override
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods.base import Gradient, State, WorkerContext, Wrapper
@@ -31,18 +32,18 @@ class Averaged(Wrapper[AveragedState]):
     def _inner_state(self, state: AveragedState) -> State:
         return state.inner
 
+    @override
     def start(self, params: Array, context: WorkerContext) -> AveragedState:
-        """See `Method`."""
         inner = self._inner.start(params, context)
         return AveragedState(inner.params, inner, inner.params.copy())
 
+    @override
     def resumed(self, state: AveragedState, context: WorkerContext) -> AveragedState:
-        """See `Method`."""
         inner = self._inner.resumed(state.inner, context)
         return AveragedState(inner.params, inner, state.average, state.round, state.n_rounds)
 
+    @override
     def send(self, state: AveragedState, gradient: Gradient | None, step_size: float, round_: int, out: Array) -> None:
-        """See `Method`."""
         state.round = round_
         self._inner.send(state.inner, gradient, step_size, round_, out)
         state.params = state.inner.params

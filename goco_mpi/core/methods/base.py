@@ -5,7 +5,7 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar, Literal
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, override
 
 import numpy as np
 from numpy.typing import NDArray
@@ -21,7 +21,7 @@ from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.sums import Computation
 
 if TYPE_CHECKING:
-    from goco_mpi.core.share_models.grid import Grid
+    from goco_mpi.core.exact_goco.grid import Grid
 
 
 @dataclass
@@ -363,40 +363,40 @@ class Wrapper[S: State](Method[S]):
     def _inner_state(self, state: S) -> Any:
         return state
 
+    @override
     def receive(self, state: S, own: Array, inbox: Sequence[Received], mixing: Mixing, step_size: float) -> None:
-        """See `Method`."""
         self._inner.receive(self._inner_state(state), own, inbox, mixing, step_size)
 
+    @override
     def message_size(self, n_params: int) -> int:
-        """See `Method`."""
         return self._inner.message_size(n_params)
 
+    @override
     def needs_gradient(self, state: S, round_: int) -> bool:
-        """See `Method`."""
         return self._inner.needs_gradient(self._inner_state(state), round_)
 
+    @override
     def encoding(self, state: S) -> Encoding | None:
-        """See `Method`."""
         return self._inner.encoding(self._inner_state(state))
 
+    @override
     def counts(self, state: S) -> dict[str, int]:
-        """See `Method`."""
         return self._inner.counts(self._inner_state(state))
 
+    @override
     def lose(self, state: S, context: WorkerContext, alive: NDArray[np.bool_]) -> None:
-        """See `Method`."""
         self._inner.lose(self._inner_state(state), context, alive)
 
+    @override
     def result(self, state: S) -> Array:
-        """See `Method`."""
         return self._inner.result(self._inner_state(state))
 
+    @override
     def end_reason(self, state: S) -> str | None:
-        """See `Method`."""
         return self._inner.end_reason(self._inner_state(state))
 
+    @override
     def warning(self, state: S) -> str | None:
-        """See `Method`."""
         return self._inner.warning(self._inner_state(state))
 
 

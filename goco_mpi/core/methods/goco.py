@@ -15,7 +15,7 @@ w_ij that change with the round     ``schedule.py``, ``timetable.py``
 the sum over the neighbours         ``mixing.py``
 ==================================  =====================================
 
-`goco_mpi.protocol.rounds` has the deadlines. ``late_gradients`` decides what happens to a gradient that is late. A
+`goco_mpi.core.rounds` has the deadlines. ``late_gradients`` decides what happens to a gradient that is late. A
 worker with a late gradient still gossips.
 
 ``momentum`` is our addition (`GocoWithMomentum`). A step with a gradient then adds min(beta, t / (t + 3)) m_i to v_i,

@@ -49,7 +49,7 @@ def resume(run: SolverRun, stored: Mapping[str, Any]) -> int:
 
 
 class Lbfgs(Method[Any]):
-    """Starts the solver, whose sums `goco_mpi.protocol.standby.sum_rounds` takes.
+    """Starts the solver, whose sums `goco_mpi.exact_sums.rules.sum_rounds` takes.
 
     A ``plan`` chooses the penalty. With ``refit``, the solver scores the test rows, and then fits them too.
     With ``errors``, the last rounds are the sums of the standard errors.

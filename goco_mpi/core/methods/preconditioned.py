@@ -6,7 +6,7 @@ That is the same method in the variables P^(1/2) x. All ranks share one P
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, cast, override
 
 import numpy as np
 
@@ -138,8 +138,8 @@ class Preconditioned(Wrapper[State]):
             gradient = Gradient(direction, gradient.params, gradient.part)
         self._inner.send(state, gradient, step_size, round_, out)
 
+    @override
     def resumed(self, state: State, context: WorkerContext) -> Any:
-        """See `Method`."""
         return self._inner.resumed(state, context)
 
 
@@ -165,13 +165,13 @@ class RecentParams(Wrapper[RecentParamsState]):
         """Return the length of the inner method's message and the lag."""
         return self._inner.message_size(n_params) + 1
 
+    @override
     def start(self, params: Array, context: WorkerContext) -> RecentParamsState:
-        """See `Method`."""
         inner = self._inner.start(params, context)
         return RecentParamsState(inner.params, inner)
 
+    @override
     def resumed(self, state: RecentParamsState, context: WorkerContext) -> RecentParamsState:
-        """See `Method`."""
         inner = self._inner.resumed(state.inner, context)
         return RecentParamsState(inner.params, inner, state.round)
 

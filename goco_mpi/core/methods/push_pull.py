@@ -44,11 +44,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array, dot
-from goco_mpi.core.attendance import LONG_GAP, is_silent, longest_pause
 from goco_mpi.core.methods.base import Encoding, Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import GossipOptions
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.table import one_of
+from goco_mpi.protocol.attendance import LONG_GAP, is_silent, longest_pause
 
 
 class PushPullOptions(GossipOptions, frozen=True):

@@ -10,7 +10,7 @@ from scipy.sparse.csgraph import connected_components
 from scipy.special import betaln
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.core.attendance import is_silent
+from goco_mpi.protocol.attendance import is_silent
 from goco_mpi.simulate.matrix.base import Finished, Links, StackedMethod
 
 Weigh = Callable[[int, Array, float, float], Array]

@@ -20,6 +20,7 @@ from goco_mpi.config.schema import NODE_KEYS, PlacementConfig, RecordConfig, Run
 from goco_mpi.config.size_limits import MAX_SIMULATED_RANKS
 from goco_mpi.core import survival_odds
 from goco_mpi.core.cost_model import CostModel
+from goco_mpi.core.exchange.messages import HEADER_SIZE
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.goco import momentum_of
 from goco_mpi.core.methods.options import NeighborOptions, schedule_keys
@@ -29,7 +30,6 @@ from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError, check_range
 from goco_mpi.linear.remaining_error import constant_loss
 from goco_mpi.pieces.sums import in_one_piece
-from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.simulate.planning.advice import EXACT, Candidate, Choice, Plan, describe
 from goco_mpi.simulate.planning.settings import ExperimentFile, settings_of_record, with_tables
 from goco_mpi.simulate.simulated_seconds import cost_model, simulate_in_time

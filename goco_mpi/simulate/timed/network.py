@@ -10,29 +10,30 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.core.attendance import Attendance, counted
 from goco_mpi.core.cost_model import CostModel
+from goco_mpi.core.exchange.channels import ReceiveChannel, SendChannel
+from goco_mpi.core.exchange.failure_detector import FailureDetector
+from goco_mpi.core.exchange.gossip_exchange import GossipOptions, Neighbor
+from goco_mpi.core.exchange.grace import Unevenness
+from goco_mpi.core.exchange.messages import HEADER_SIZE, SendBuffer
+from goco_mpi.core.exchange.wait_policy import message_deadline
 from goco_mpi.core.methods import Method, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.minibatches import Batch, n_rows
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.received_weights import Given
+from goco_mpi.core.rounds import RankRounds, Worker
 from goco_mpi.core.stragglers import StragglerModel
+from goco_mpi.exact_sums.rules.computations import Computations
+from goco_mpi.exact_sums.rules.patience import LATENCY_S
+from goco_mpi.exact_sums.rules.sum_rounds import SumRounds
 from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.pieces.sums import Reached, Sums
 from goco_mpi.protocol.array_messages import Message, n_bytes
+from goco_mpi.protocol.attendance import Attendance, counted
 from goco_mpi.protocol.counters import CumulativeCost
-from goco_mpi.protocol.deadline import Deadline, message_deadline
-from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel
-from goco_mpi.protocol.gossip.failure_detector import FailureDetector
-from goco_mpi.protocol.gossip.gossip_exchange import GossipOptions, Neighbor
-from goco_mpi.protocol.gossip.grace import Unevenness
-from goco_mpi.protocol.gossip.messages import HEADER_SIZE, SendBuffer
+from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.observed_rounds import Rounds
-from goco_mpi.protocol.rounds import RankRounds, Worker
-from goco_mpi.protocol.standby.computations import Computations
-from goco_mpi.protocol.standby.patience import LATENCY_S
-from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.events import Events
 from goco_mpi.record.recorders import EventRecorder
 from goco_mpi.simulate.timed.event_queue import Kind, Queue, rare_garbage_collection
@@ -378,7 +379,9 @@ class Network:
             n_events=self._queue.n_done,
             events=events if events and not stopped else None,
             attendances=[rank.rounds.attendance for rank in self._ranks],
-            given=[rank.rounds.given(newest.round) for rank in self._ranks],
+            given=[
+                one.given(newest.round) if isinstance(one := rank.rounds, RankRounds) else None for rank in self._ranks
+            ],
         )
 
 

@@ -10,12 +10,12 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.core.attendance import counted
+from goco_mpi.core.rounds import RankRounds
 from goco_mpi.core.simulator_state import Flattened, SimulatorState
+from goco_mpi.protocol.attendance import counted
 from goco_mpi.protocol.counters import ExchangeCounts, GradientCounts, RunCounts
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.rounds import RankRounds
 from goco_mpi.record.flatten import flatten
 from goco_mpi.simulate.checkpoint.continuation import Continuation, plain_rows
 from goco_mpi.simulate.timed.event_queue import Queue

@@ -7,12 +7,12 @@ from typing import Protocol
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.core.exchange.allreduce_exchange import AllreduceExchange
+from goco_mpi.core.exchange.gossip_exchange import GossipExchange, GossipOptions, Neighbor
 from goco_mpi.core.mixing import Received
-from goco_mpi.protocol.allreduce_exchange import AllreduceExchange
+from goco_mpi.exact_sums.rules.standby_sum import StandbySum
+from goco_mpi.exact_sums.rules.sum_messages import Kind
 from goco_mpi.protocol.array_messages import Message, n_bytes
-from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions, Neighbor
-from goco_mpi.protocol.standby.standby_sum import StandbySum
-from goco_mpi.protocol.standby.sum_messages import Kind
 
 
 class TimedExchange(Protocol):

@@ -5,17 +5,17 @@ from collections.abc import Callable
 from functools import partial
 
 from goco_mpi.core.cost_model import CostModel
+from goco_mpi.core.gradient_work import FinishedGradient, GradientWork
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods import Encoding, base
 from goco_mpi.core.minibatches import Batch, n_rows
+from goco_mpi.core.rounds import RankRounds
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.errors import divergence
+from goco_mpi.exact_sums.rules.sum_rounds import SumRounds
 from goco_mpi.pieces.sums import Sum
 from goco_mpi.protocol.actions import Call, Compute, ComputePiece, Wait
-from goco_mpi.protocol.gradient_work import FinishedGradient, GradientWork
 from goco_mpi.protocol.observed_rounds import Rounds
-from goco_mpi.protocol.rounds import RankRounds
-from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.simulate.timed.event_queue import Kind, Queue
 from goco_mpi.simulate.timed.timed_exchange import TimedExchange
 

@@ -1,1 +1,0 @@
-"""Gossip on MPI's graph communicators."""

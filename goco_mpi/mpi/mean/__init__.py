@@ -1,1 +1,0 @@
-"""Partial means on MPI."""

@@ -1,1 +1,0 @@
-"""Standby sums on MPI."""

@@ -1,1 +1,0 @@
-"""The rules of gossip between neighbours, and of a master with its workers."""

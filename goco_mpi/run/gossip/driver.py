@@ -1,0 +1,121 @@
+"""Drive a rank's rounds on MPI: compute gradients and transfer messages when the rounds ask for it."""
+
+import math
+import time
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Protocol
+
+from goco_mpi.compute.vectors import Array
+from goco_mpi.core.gradient_work import GradientWork
+from goco_mpi.core.methods import Encoding
+from goco_mpi.core.methods.base import Task
+from goco_mpi.core.rounds import RankRounds
+from goco_mpi.mpi.membership.members import Members
+from goco_mpi.mpi.membership.presence import LOOK_S, attend
+from goco_mpi.mpi.stop.interruption import interruptible
+from goco_mpi.protocol.actions import Compute, Wait
+from goco_mpi.protocol.membership.limits import Phase
+from goco_mpi.protocol.membership.verdicts import Needs
+
+if TYPE_CHECKING:
+    from goco_mpi.mpi.progress_thread import ProgressThread
+SLEEP_S = 5e-4
+"""Longest sleep between two checks for messages."""
+
+
+class TimedGradientWork(GradientWork):
+    """Gradient work that sleeps until a gradient has lasted as long as the straggler model says."""
+
+    _began_s = 0.0
+    _duration_s = 0.0
+
+    def start(
+        self, params: Array, round_: int, step: int, encoding: Encoding | None = None, task: Task | None = None
+    ) -> None:
+        """Begin the gradient at ``params``, and start its clock; see `GradientWork.start`."""
+        self._began_s = time.perf_counter()
+        self._duration_s = self.duration_s(round_)
+        super().start(params, round_, step, encoding, task)
+
+    def compute_block(self) -> bool:
+        """See `GradientWork`. A large block is a call of the user's code."""
+        if self._local.has_small_blocks:
+            return super().compute_block()
+        with interruptible():
+            return super().compute_block()
+
+    def _fill_time(self, part: float) -> Iterator[None]:
+        return _sleep_until(self._began_s + self._duration_s * part)
+
+
+def _sleep_until(end: float) -> Iterator[None]:
+    """Sleep in short pieces, with a yield after each."""
+    while (left_s := end - time.perf_counter()) > 0.0:
+        time.sleep(min(SLEEP_S, left_s))
+        yield
+
+
+class Transport(Protocol):
+    """Carries the messages of an exchange over MPI."""
+
+    def progress(self, until: float) -> bool:
+        """Complete transfers; wait for the first until a time of `time.perf_counter`. Return whether one arrived."""
+
+    def take_in_all(self) -> None:
+        """Receive all messages that have arrived, without waiting."""
+
+    def close(self, round_: int, step: int, diverged: bool, members: Members) -> None:
+        """Send the last message, and complete all transfers with the ranks that remain. Collective."""
+
+
+def _raise(error: Exception) -> None:
+    raise error
+
+
+def drive(
+    rank: RankRounds,
+    transport: Transport,
+    progress_thread: ProgressThread | None = None,
+    members: Members | None = None,
+    needs: Needs = len,
+    survive: Callable[[Exception], None] = _raise,
+) -> None:
+    """Go through all rounds of a rank.
+
+    Parameters
+    ----------
+    rank : RankRounds
+    transport : Transport
+        The transport of the rank's exchange.
+    progress_thread : ProgressThread, optional
+        Receives messages while a block of the gradient is computed.
+    members : Members, optional
+        Reports the progress, and watches the waits without a deadline.
+    needs : Needs
+        Of these waits. By default they need all ranks.
+    survive : callable (error) -> None
+        Called with the error of a gradient. If it returns, it must have stopped the run.
+    """
+    compute_block = rank.worker.gradients.compute_block
+    waiting = None if members is None else members.waiting(Phase.ROUND)
+    for action in rank.run():
+        attend()
+        if members is not None:
+            members.step()
+        if isinstance(action, Wait):
+            if waiting is None or action.until < math.inf:
+                transport.progress(action.until)
+            elif transport.progress(time.perf_counter() + LOOK_S):
+                waiting.restart()
+            else:
+                waiting.check(needs)
+        elif isinstance(action, Compute):
+            try:
+                in_progress = compute_block() if progress_thread is None else progress_thread.run(compute_block)
+            except Exception as error:
+                survive(error)
+                in_progress = True  # a rank that has stopped drops its unfinished gradient
+            action.done = not in_progress
+            if in_progress:
+                transport.take_in_all()
+                action.late = time.perf_counter() >= action.until
