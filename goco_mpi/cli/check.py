@@ -30,7 +30,8 @@ FAILURE_RATE = 0.01
 
 def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
-    from goco_mpi.config.default_copies import chooses_copies, default_copies
+    from goco_mpi.config.default_copies import default_copies
+    from goco_mpi.config.families import family_of
     from goco_mpi.config.layout import lay_out
     from goco_mpi.config.notices import notices
     from goco_mpi.config.reading import default_method_of, read_config
@@ -45,7 +46,8 @@ def run(options: argparse.Namespace) -> int:
     facts = _of_own_model(layout) if given.model.is_own else _of_built_in_model(layout, options.all_rows)
     config, chosen = facts.config, default_method_of(options.experiment, options.set)
     copies = int(layout.placement.replication.max())
-    reason = f", as {default_copies(given, options.ranks)[1]}" if chooses_copies(given, options.ranks) else ""
+    is_chosen = family_of(given.method.kind).chooses_copies(given, options.ranks)
+    reason = f", as {default_copies(given, options.ranks)[1]}" if is_chosen else ""
     lines = {
         **facts.of_model,
         "method": config.method.kind + ("" if chosen is None else f", as {chosen[1]}"),
@@ -105,10 +107,7 @@ def _of_built_in_model(layout: Layout, all_rows: bool) -> _Facts:
     def about(number: float) -> str:
         return f"about {float(f'{number:.2g}'):.0f}" if growth > 1.0 else f"{number:.0f}"
 
-    if layout.grid is not None:
-        from goco_mpi.core.exact_goco.held_shares import check_size
-
-        check_size(samples.objective.n_params)
+    layout.check_size(samples.objective.n_params)
     l2 = samples.objective.settings.l2 if samples.objective.settings else 0.0
     if config.model.l2 is None:
         l2 /= growth

@@ -7,7 +7,8 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.config import own_model_keys, standard_error_rules
-from goco_mpi.config.default_copies import default_copies
+from goco_mpi.config.families import family_of
+from goco_mpi.config.families.base import LASTING, ONE_COPY
 from goco_mpi.config.schema import (
     NODE_KEYS,
     CheckpointConfig,
@@ -18,17 +19,17 @@ from goco_mpi.config.schema import (
     replace,
 )
 from goco_mpi.core import codes
+from goco_mpi.core.codes import Code
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.allreduce import AllreduceOptions
 from goco_mpi.core.methods.goco import Goco, GocoOptions, momentum_of
 from goco_mpi.core.methods.options import owner_of, schedule_keys
+from goco_mpi.core.placement import Placement
 from goco_mpi.core.table import AUTO
-from goco_mpi.errors import InputError, check_range
-from goco_mpi.pieces.piece_holders import default_n_pieces
+from goco_mpi.errors import InputError
 from goco_mpi.pieces.rank_hosts import node_layout
 from goco_mpi.protocol.attendance import LONG_GAP
 
-ONE_COPY = PlacementConfig(kind="uncoded", replication=1)
 ROUNDS_IN_PLACE_OF_SECONDS = 10
 """Rounds between the checkpoints of a method that cannot be saved by time."""
 
@@ -41,20 +42,13 @@ def resolve(config: RunConfig) -> RunConfig:
     InputError
         If keys do not go together.
     """
-    method, options = method_class(config.method.kind), config.method
+    method, family, options = method_class(config.method.kind), family_of(config.method.kind), config.method
     own_model_keys.check_keys(config, takes_random_gradients=not has_own_steps(config))
     has_kind = config.model.kind != AUTO  # otherwise the check follows its decision
     if config.model.standard_errors and has_kind and (obstacles := standard_error_rules.of_keys(config)):
         raise InputError(standard_error_rules.refusal(standard_error_rules.KEY, obstacles))
     _check_effects(config)
-    if method.exchange == "central":
-        config = replace(config, topology=TopologyConfig(kind="star"))
-    standby = method.has_standby_holders
-    if config.placement.kind == "uncoded" or not (method.coded or standby):
-        kind = "in_order" if config.placement.kind == "in_order" else ONE_COPY.kind
-        config = replace(config, placement=replace(ONE_COPY, kind=kind))
-    elif standby:
-        config = replace(config, placement=replace(config.placement, kind=PlacementConfig().kind))
+    config = family.with_graph_and_placement(config)
     if method.in_step and config.checkpoint.every_s is not None:
         config = replace(config, checkpoint=CheckpointConfig(config.checkpoint.every or ROUNDS_IN_PLACE_OF_SECONDS))
     _check_data(config)
@@ -70,12 +64,10 @@ def resolve(config: RunConfig) -> RunConfig:
     changes: dict[str, Any] = {}
     if options.rates is None and not _rates_depend_on_time(config):
         changes["rates"] = _default_rates(config, has_time=False)
-    if method.exchange == "central" and options.gradient_deadline_s == math.inf and config.inject.kind in _LASTING:
-        changes["late_gradients"] = "wait"  # no gradient is dropped
-    if options.late_messages == "pairwise" or "wait" in (options.late_gradients, changes.get("late_gradients")):
+    if family.waits_for_gradients(config):
+        changes |= {"late_gradients": "wait", "gradient_deadline_s": math.inf, "message_deadline_s": math.inf}
+    if options.late_messages == "pairwise":
         changes["message_deadline_s"] = math.inf
-    if options.late_gradients == "wait":
-        changes["gradient_deadline_s"] = math.inf
     known = options.__struct_fields__
     return replace(config, method=replace(options, **{name: value for name, value in changes.items() if name in known}))
 
@@ -112,8 +104,7 @@ def _rates_depend_on_time(config: RunConfig) -> bool:
 
 def follows_nodes(kind: str, placement_kind: str) -> bool:
     """Return whether the holders of the shards depend on the nodes, with this method and this placement."""
-    is_free = method_class(kind).has_standby_holders or placement_kind == PlacementConfig().kind
-    return is_free and has_effect("placement.nodes", (), kind)
+    return family_of(kind).follows_nodes(kind, placement_kind)
 
 
 def follows_hosts(config: RunConfig) -> bool:
@@ -126,8 +117,8 @@ def with_hosts(config: RunConfig, hosts: Sequence[str]) -> RunConfig:
     section = config.placement
     if section.ranks_per_node or section.nodes or not follows_hosts(config):
         return config
-    if len(set(hosts)) in (1, len(hosts)) and not method_class(config.method.kind).has_standby_holders:
-        return config  # no placement is better than another one
+    if not family_of(config.method.kind).needs_nodes(len(set(hosts)), len(hosts)):
+        return config
     ranks_per_node, nodes = node_layout(hosts)
     return replace(config, placement=replace(section, ranks_per_node=ranks_per_node, nodes=nodes))
 
@@ -146,26 +137,22 @@ def with_ranks(config: RunConfig, n_ranks: int) -> RunConfig:
             f"placement.nodes must have one number for each of the {n_ranks} ranks. Got "
             f"{len(config.placement.nodes)}. Leave it out, so that the ranks find their nodes."
         )
-    copies = config.placement.replication
-    method = method_class(config.method.kind)
-    standby = method.has_standby_holders
-    if copies is None:
-        copies, _ = default_copies(config, n_ranks)
-    elif standby:
-        check_range("placement.replication", copies, 1, n_ranks)
-    if standby:
-        per_node = config.placement.ranks_per_node or 1
-        config = replace(config, placement=replace(config.placement, replication=copies, ranks_per_node=per_node))
-    if config.data.shards is not None:
-        return config
-    n_shards = default_n_pieces(n_ranks, copies) if standby else max(config.data.n_shards, SHARDS_PER_RANK * n_ranks)
-    if standby and method.exchange == "gossip":
-        n_shards = n_ranks  # a holder computes all shards of an owner at once
-    return replace(config, data=replace(config.data, shards=n_shards))
+    return family_of(config.method.kind).with_ranks(config, n_ranks)
 
 
-SHARDS_PER_RANK = 2
-"""Smallest number of shards for each rank by default."""
+def check_freezes(config: RunConfig, holders: Placement, code: Code | None) -> None:
+    """Raise an InputError for a wrong freeze, or for one in which the other ranks would wait for ever."""
+    inject, ranks = config.inject, range(holders.n_workers)
+    for one in inject.freezes:
+        if len(one) not in (2, 3) or one[0] not in ranks or not 0 <= one[1] < min(one[2:], default=math.inf):
+            raise InputError(
+                "Each of inject.freezes must be [rank, first round] or [rank, first round, a later round], with a rank "
+                f"from 0 to {ranks[-1]} and rounds from 0. Got {list(one)}."
+            )
+    for round_ in sorted({first for _, first, _ in inject.frozen_spans}):
+        frozen = [rank for rank in ranks if inject.first_awake(rank, round_) > round_]
+        if obstacle := family_of(config.method.kind).obstacle(config, holders, code, frozen, round_):
+            raise InputError(f"inject.freezes would stop the run in round {round_}: {obstacle}")
 
 
 def has_effect(name: str, value: Any, kind: str) -> bool:
@@ -176,23 +163,13 @@ def has_effect(name: str, value: Any, kind: str) -> bool:
     >>> has_effect("topology.kind", "ring", "goco"), has_effect("topology.kind", "ring", "allreduce")
     (True, False)
     """
-    method = method_class(kind)
-    if name.startswith("topology."):
-        return method.exchange == "gossip" and not method.has_standby_holders
-    if name.startswith("placement."):
-        if method.has_standby_holders:
-            return name in ("placement.replication", *NODE_KEYS)
-        if name in NODE_KEYS:
-            return method.coded and not method.exact
-        return method.coded or value == "in_order"
-    return True
+    return not name.startswith(("topology.", "placement.")) or family_of(kind).uses(name, value, kind)
 
 
 def _check_effects(config: RunConfig) -> None:
     """Refuse a graph or copies that the method does not use."""
     kind = config.method.kind
-    graph = TopologyConfig(kind="star") if method_class(kind).exchange == "central" else TopologyConfig()
-    usual = {"topology": (TopologyConfig(), graph), "placement": (PlacementConfig(), ONE_COPY)}
+    usual = {"topology": (TopologyConfig(), family_of(kind).usual_topology), "placement": (PlacementConfig(), ONE_COPY)}
     for table, defaults in usual.items():
         given = getattr(config, table)
         for name in given.__struct_fields__:
@@ -211,10 +188,6 @@ def _check_effects(config: RunConfig) -> None:
         )
 
 
-_LASTING = ("slow", "delays")
-"""Kinds of injected slowness that take time."""
-
-
 def has_own_steps(config: RunConfig) -> bool:
     """Return whether the method finds the length of its steps itself, without a learning rate."""
     return "learning_rate" not in config.method.__struct_fields__ or config.method.solver == "lbfgs"
@@ -228,7 +201,7 @@ def _can_take_over(config: RunConfig) -> bool:
 def _default_rates(config: RunConfig, has_time: bool) -> str:
     options, inject = config.method, config.inject
     is_uneven = inject.ranks or inject.freezes or isinstance(inject.probability, tuple)  # equal rates bias nothing
-    observes_seconds = has_time and inject.kind in _LASTING and is_uneven and _can_take_over(config)
+    observes_seconds = has_time and inject.kind in LASTING and is_uneven and _can_take_over(config)
     is_scripted = inject.makes_late and not observes_seconds
     if options.weights == "equal" or options.late_gradients == "wait" or is_scripted:
         return "stated"
@@ -292,11 +265,7 @@ def _check_rates(config: RunConfig) -> None:
 
 def _check_path(config: RunConfig) -> None:
     path, usual = config.path, PathConfig()
-    if method_class(config.method.kind).exchange != "standby":
-        raise InputError(
-            f"path.penalty needs method.kind = 'lbfgs'. Got '{config.method.kind}'. Choose the penalty with 'lbfgs', "
-            f"and then set model.{path.penalty}."
-        )
+    family_of(config.method.kind).check_path(config)
     if config.stop.target_loss is not None:
         raise InputError("stop.target_loss does not go with path.penalty, which changes the loss. Leave it out.")
     if path.folds > 1 and path.held_out != usual.held_out:
@@ -316,9 +285,8 @@ def _check_schedule(config: RunConfig) -> None:
 def _check_method(config: RunConfig) -> None:
     """Refuse what the method cannot do with keys of other tables."""
     method, kind = method_class(config.method.kind), f"method.kind = '{config.method.kind}'"
-    if (config.model.l1 or config.model.positive) and method.exchange != "standby":
-        given = f"model.l1 = {config.model.l1:g}" if config.model.l1 else "model.positive = true"
-        raise InputError(f"{kind} needs a smooth penalty. Got {given}. Use method.kind = 'lbfgs', or only model.l2.")
+    family = family_of(config.method.kind)
+    family.check_penalty(config)
     if method.exact and config.placement.kind not in codes.KINDS:
         raise InputError(
             f"{kind} needs placement.kind = 'cyclic' or 'fractional_repetition', which have an exact code. Got "
@@ -339,18 +307,4 @@ def _check_method(config: RunConfig) -> None:
             f"stop.gradient_norm does not go with {kind}{solver}: it is estimated from steps along the gradient, and "
             f"these are not. Got {config.stop.gradient_norm:g}. Use stop.target_loss."
         )
-    if method.exchange == "standby" and config.inject.kind in ("bernoulli", "persistent"):
-        raise InputError(
-            f"{kind} drops no gradients, so that inject.kind = '{config.inject.kind}' has no effect. Use 'slow' or "
-            "'delays', which make ranks really slower."
-        )
-    if method.has_standby_holders and config.stop.on_lost_shard == "continue":
-        raise InputError(
-            f"{kind} needs all data. Got stop.on_lost_shard = 'continue'. Leave it out: the run then ends when the "
-            "last copy of a shard is lost."
-        )
-    waits = method.exchange == "gossip" and "message_deadline_s" not in config.method.__struct_fields__
-    if waits and np.any(config.inject.message_loss):
-        raise InputError(
-            f"{kind} needs all messages. Got inject.message_loss = {config.inject.message_loss!r}. Leave it out."
-        )
+    family.check_faults(config)

@@ -3,14 +3,7 @@
 import math
 
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.methods import method_class
 from goco_mpi.pieces import piece_holders
-
-
-def chooses_copies(config: RunConfig, n_ranks: int) -> bool:
-    """Return whether `default_copies` decides on how many ranks each shard is."""
-    standby = method_class(config.method.kind).has_standby_holders
-    return standby and config.placement.replication is None and n_ranks > 1
 
 
 def default_copies(config: RunConfig, n_ranks: int, max_copies: float = math.inf) -> tuple[int, str]:

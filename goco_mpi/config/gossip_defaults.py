@@ -3,13 +3,10 @@
 from typing import Any
 
 from goco_mpi.config.data_source import SYNTHETIC
+from goco_mpi.config.families import family_of
+from goco_mpi.config.families.base import SCALING
 from goco_mpi.core.methods import is_outside_method, method_class
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE
-
-SCALING = "data.standardize"
-KEYS_OF_METHOD = ("method.preconditioned", "method.control_variates", "method.average", "method.tolerance")
-CONVERGING_KEYS = (*KEYS_OF_METHOD, SCALING)
-"""The keys that may be filled in. Their own defaults are those of the plain method."""
 
 
 def with_converging_keys(tables: dict[str, Any], kind: str) -> dict[str, Any]:
@@ -31,7 +28,8 @@ def with_converging_keys(tables: dict[str, Any], kind: str) -> dict[str, Any]:
     decided = list(tables.get("decided", ()))
     for key, value in _converging_keys(kind, ends_at_loss=stop.get("target_loss") is not None).items():
         table, _, name = key.partition(".")
-        if name not in found[table] and not (key == SCALING and data["source"] in SYNTHETIC):
+        is_needless = key not in family_of(kind).converging_keys or (key == SCALING and data["source"] in SYNTHETIC)
+        if not (name in found[table] or is_needless):
             found[table][name] = value
             decided.append(key)
     return found | {"decided": sorted(decided)}
@@ -39,8 +37,6 @@ def with_converging_keys(tables: dict[str, Any], kind: str) -> dict[str, Any]:
 
 def _converging_keys(kind: str, ends_at_loss: bool) -> dict[str, Any]:
     method = method_class(kind)
-    if method.has_standby_holders:
-        return {}
     if "preconditioned" not in method.options.__struct_fields__:
         return {SCALING: True}
     found: dict[str, Any] = {"method.preconditioned": True}

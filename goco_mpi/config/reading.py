@@ -22,6 +22,7 @@ import msgspec
 from goco_mpi.config.compatibility import follows_nodes, has_effect, resolve, with_age_limit
 from goco_mpi.config.data_source import NO_PATHS, check_not_hidden, matches, split_source
 from goco_mpi.config.default_method import EXACT, default_method
+from goco_mpi.config.families import family_of
 from goco_mpi.config.given_weights import with_rate_of_schedule
 from goco_mpi.config.gossip_defaults import with_converging_keys
 from goco_mpi.config.keys import RECORDED_KEYS, Key, allowed, keys_of, value_of
@@ -163,8 +164,7 @@ def _parsed(raw: dict[str, Any]) -> RunConfig:
     given = {key: math.inf if value == "inf" else value for key, value in given.items()}  # as `to_dict` writes it
     method = _convert(given, options, "method.")
     tables = {key: table for key, table in raw.items() if key != "method"}
-    if method_class(method.kind).has_standby_holders:  # its result does not depend on the partition
-        tables["data"] = {"partition": "in_order", **tables.get("data", {})}
+    tables["data"] = family_of(method.kind).data_defaults | tables.get("data", {})
     config = without_open_keys(without_needless_search(replace(_convert(tables, RunConfig), method=method)))
     if "rounds" not in tables:
         config = config.with_decided({"rounds": config.default_rounds})

@@ -14,7 +14,7 @@ import numpy as np
 
 from goco_mpi.config.data_keys import DataConfig, SyntheticConfig
 from goco_mpi.core import placement, topology
-from goco_mpi.core.methods.lbfgs import LbfgsOptions
+from goco_mpi.core.exact_solver import LbfgsOptions
 from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.core.stragglers import Injection
 from goco_mpi.core.table import (

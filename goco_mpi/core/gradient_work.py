@@ -11,7 +11,6 @@ import numpy as np
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods import Encoding, Gradient
-from goco_mpi.core.methods.base import Task
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.protocol.counters import GradientCounts
 
@@ -29,7 +28,7 @@ class FinishedGradient:
     step : int
         Step of the rank at whose start the gradient began.
     shards : list of int
-        Indices of the shards in it, with late_gradients = 'partial' or for a task.
+        Indices of the shards in it, with late_gradients = 'partial'.
     uses : int
         Number of local steps that have used it.
     """
@@ -38,6 +37,17 @@ class FinishedGradient:
     step: int
     shards: list[int] = field(default_factory=list)
     uses: int = 0
+
+
+class Delay:
+    """The artificial duration of a gradient. This class has none; a driver with a clock replaces it."""
+
+    def begin(self, round_: int) -> None:
+        """Begin the work of a round."""
+
+    def fill(self, part: float) -> Iterator[None]:
+        """Yield until this part of the duration has passed."""
+        return iter(())
 
 
 class GradientWork:
@@ -60,7 +70,10 @@ class GradientWork:
     last : FinishedGradient or None
         The gradient that local steps use while a new one is in progress.
     counts : GradientCounts
+    delay : Delay
     """
+
+    delay = Delay()
 
     def __init__(
         self, rank: int, local: LocalObjective, stragglers: StragglerModel, late: str, batch: Batch | None = None
@@ -82,18 +95,16 @@ class GradientWork:
         self._n_finished = 0
         self._finished: list[int] = []
         self._order: list[int] = []
-        self._task: Task | None = None
         self.counts = GradientCounts()
 
-    def start(
-        self, params: Array, round_: int, step: int, encoding: Encoding | None = None, task: Task | None = None
-    ) -> None:
-        """Begin the gradient at ``params``, with the weights of ``encoding`` if given; or a ``task`` in its place.
+    def start(self, params: Array, round_: int, step: int, encoding: Encoding | None = None) -> None:
+        """Begin the gradient at ``params``, with the weights of ``encoding`` if given.
 
         Then call `compute_block` until it returns False, and `finish`; or call `cut` at any time.
         """
         np.copyto(self._params, params)
-        self._step, self._task = step, task
+        self._step = step
+        self.delay.begin(round_)
         if encoding is not self._encoding:
             self._encoding = encoding
             self._local = self._own_local if encoding is None else self._own_local.reweighted(encoding.weights)
@@ -108,31 +119,20 @@ class GradientWork:
         else:
             self._blocks = self._in_one_pass()
 
-    def duration_s(self, round_: int) -> float:
-        """Return how long the artificial slowness makes a gradient of this round at least, in seconds."""
-        return self._stragglers.duration_s(self._rank, round_)
-
     def compute_block(self) -> bool:
         """Compute the next block; return False if the gradient was complete before."""
         for _ in self._blocks:
             return True
         return False
 
-    def _fill_time(self, part: float) -> Iterator[None]:
-        """Yield until this ``part`` of the gradient has lasted long enough. Here gradients have no minimum duration."""
-        return iter(())
-
     def _lasting(self, blocks: Iterator[None], part: float) -> Iterator[None]:
         """Compute blocks, and fill their time. A large block has no pause in either: its caller adds one after it."""
-        for _ in chain(blocks, self._fill_time(part)):
+        for _ in chain(blocks, self.delay.fill(part)):
             if self._local.has_small_blocks:
                 yield
 
     def _in_one_pass(self) -> Iterator[None]:
-        if (task := self._task) is None:
-            yield from self._lasting(self._drawn.gradient_blocks(self._params, self._vector), 1.0)
-        else:
-            yield from self._lasting(task.blocks(), task.work)
+        yield from self._lasting(self._drawn.gradient_blocks(self._params, self._vector), 1.0)
         if not self._local.has_small_blocks:
             yield
 
@@ -147,7 +147,7 @@ class GradientWork:
             self._finished.append(shard)
             if self._local.has_whole_shards or not self._local.has_small_blocks:
                 yield
-        yield from self._fill_time(1.0)
+        yield from self.delay.fill(1.0)
 
     def finish(self) -> FinishedGradient | None:
         """Return the gradient for the local step when all blocks are computed.
@@ -161,9 +161,8 @@ class GradientWork:
             counts.late_gradients += 1
             return self.last
         counts.gradients += 1
-        shards = [] if self._task is None else self._task.shards
-        counts.shard_gradients += self._local.n_shards if self._task is None else len(shards)
-        finished = FinishedGradient(Gradient(self._vector, self._params, task=self._task), self._step, shards)
+        counts.shard_gradients += self._local.n_shards
+        finished = FinishedGradient(Gradient(self._vector, self._params), self._step)
         if self.reuses_last:
             self._vector, self._spare = self._spare, self._vector
             self._params = np.empty_like(self._params) if self.last is None else self.last.gradient.params

@@ -48,8 +48,7 @@ def peak_memory(source: Source, extent: Extent, samples: RunSamples, layout: Lay
     n_all, n_train = extent.growth * source.n_samples, extent.growth * samples.split.n_train
     n_own, n_test = n_train / n_ranks, (n_all - n_train) / n_ranks
     n_held = n_train * int(layout.placement.load.max()) / layout.placement.n_shards
-    is_exact = layout.method.exchange == "standby"
-    defers_copies = is_exact and source.quick_to_read and not (source.sparse or source.on_root)
+    defers_copies = layout.defers_replicas and source.quick_to_read and not (source.sparse or source.on_root)
     fixed = PYTHON_BYTES + SCIPY_BYTES * source.sparse
     if source.stored_encoding is not None and isinstance(source, ParsedSource):
         fixed += ARROW_BYTES + WORD_BYTES * extent.n_words
@@ -65,7 +64,7 @@ def peak_memory(source: Source, extent: Extent, samples: RunSamples, layout: Lay
     n_read = n_own if defers_copies else n_held
     loading = _loading(source, row, n_all, n_read + n_test, n_ranks)
     loading += SPLIT_BYTES * n_all * _lists_all(source, layout)
-    calm = training(n_read, n_own if is_exact else n_held)
+    calm = training(n_read, n_own if layout.defers_replicas else n_held)
     standing_in = training(n_held, n_held) + _reading(source) * (n_read < n_held)
     return PeakMemory(fixed + max(loading, calm), fixed + max(loading, standing_in))
 
@@ -109,6 +108,6 @@ def _method(row: RowSize, n_train: float, samples: RunSamples, layout: Layout) -
     size = head_size(n_features, objective.n_outputs, n_entries + WORK_PER_PARAMETER * n_params)
     n_used, n_pairs = min(n_params, n_entries * objective.n_outputs), len(StepHistory.empty(n_params, n_entries).slopes)
     n_sliced = (SLICED_VECTORS + 2 * n_pairs) / planned_slices(n_ranks, n_params)
-    n_whole = WHOLE_VECTORS + (layout.method.exchange != "standby") * (3 * len(layout.graph.neighbors(0)) + 6)
+    n_whole = WHOLE_VECTORS + layout.n_message_vectors
     of_errors = COVARIANCE_COPIES * n_params**2 * bool(layout.config.model.standard_errors)
     return 8 * (n_params * n_whole + n_used * n_sliced + max(HESSIAN_COPIES * objective.n_outputs * size**2, of_errors))

@@ -4,9 +4,9 @@ from typing import NamedTuple
 
 import numpy as np
 
+from goco_mpi.config.families import family_of
 from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.methods import method_class
 from goco_mpi.data.source import Source
 from goco_mpi.linear.objectives.matrix import ALWAYS_TILED_COLUMNS, MIN_TILED_COLUMNS
 from goco_mpi.linear.objectives.positions import smallest_type
@@ -67,8 +67,8 @@ def is_kept_compact(config: RunConfig, n_features: int, n_numbers: int, n_catego
 
     Only exact sums take their passes from tiles. Many numbers may be mostly zeros, which CSR rows do not store.
     """
-    is_exact = method_class(config.method.kind).exchange == "standby"
-    if not is_exact or config.data.standardize or ReaderOption.CSR_ROWS in config.data.reader_options:
+    is_tiled = family_of(config.method.kind).tiles_tables
+    if not is_tiled or config.data.standardize or ReaderOption.CSR_ROWS in config.data.reader_options:
         return False
     may_be_narrow = n_numbers < 2 * n_categorical and not config.sets_zeros
     return n_features >= ALWAYS_TILED_COLUMNS or (may_be_narrow and n_features >= MIN_TILED_COLUMNS)

@@ -12,10 +12,10 @@ from numpy.typing import NDArray
 from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config import standard_error_rules
+from goco_mpi.config.families import family_of
 from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.config.schema import replace as replace_keys
-from goco_mpi.core.methods import method_class
 from goco_mpi.data import labels, standardize
 from goco_mpi.data.category_groups import with_groups
 from goco_mpi.data.labels import Labels
@@ -174,10 +174,9 @@ class RunSamples(Samples):
 
     def _first_intercept(self, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks) -> Array | None:
         """Return the best one for the offsets alone, unless the method finds it itself. Collective."""
-        options = self.config.method
         if train.offsets is None or not self.intercept:
             return None
-        if options.preconditioned or method_class(options.kind).has_standby_holders:
+        if family_of(self.config.method.kind).finds_intercept(self.config):
             return None
 
         def total(own: Array) -> Array:

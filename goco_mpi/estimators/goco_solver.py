@@ -9,15 +9,13 @@ from typing import TYPE_CHECKING, cast
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.config.layout import Layout, lay_out
+from goco_mpi.config.layout import ExactGocoLayout, lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.exact_goco.held_shares import check_size
-from goco_mpi.core.exchange.gossip_exchange import GossipExchange, GossipOptions
-from goco_mpi.core.exchange.vector_exchange import VectorExchange
-from goco_mpi.core.gradient_work import GradientWork
+from goco_mpi.core.exact_goco.hop_exchange import HopExchange, HopOptions
+from goco_mpi.core.exact_goco.rounds import ExactGocoRounds, TurnWork
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.piece_objective import PieceObjective
-from goco_mpi.core.rounds import RankRounds, Worker
 from goco_mpi.core.survivors import LOST_SHARD
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators.fit_progress import FitProgress
@@ -83,7 +81,7 @@ def minimize_by_gossip(
     ranks.barrier()
     try:
         rank = (
-            _alone(layout, context, rounds)
+            _alone(layout.message_size(context), rounds)
             if ranks.size == 1
             else _on_ranks(cast("Session", ranks), layout, context, rounds, save)
         )
@@ -95,12 +93,13 @@ def minimize_by_gossip(
     return _best(ranks, rank, start.n_passes, progress, target)
 
 
-def _place(ranks: Ranks, problem: Problem, tolerance: float) -> tuple[Layout, WorkerContext]:
+def _place(ranks: Ranks, problem: Problem, tolerance: float) -> tuple[ExactGocoLayout, WorkerContext]:
     """Return the layout whose shards are the pieces of a fit, and this rank's place in it."""
     holders, held = ranks.holders, ranks.holders.held(ranks.rank)
     method = {"kind": "goco_exact", "tolerance": min(max(float(tolerance), LEAST_TOLERANCE), 1.0)}
     placement = {"replication": holders.copies, "ranks_per_node": holders.ranks_per_node, "nodes": holders.nodes}
-    layout = lay_out(parse_config({"method": method, "placement": placement}), holders.n_ranks)
+    config = parse_config({"method": method, "placement": placement})
+    layout = cast("ExactGocoLayout", lay_out(config, holders.n_ranks))
     sizes = [problem.rows(piece).n_rows for piece in held]
     local = PieceObjective(
         problem.objective, sizes, np.ones(len(held)), lambda place: problem.rows(held[place]), holders.n_pieces, None
@@ -109,46 +108,48 @@ def _place(ranks: Ranks, problem: Problem, tolerance: float) -> tuple[Layout, Wo
 
 
 def _rounds(
-    layout: Layout,
+    layout: ExactGocoLayout,
     context: WorkerContext,
     start: Start,
     n_rounds: int,
     observers: list[Observer],
-    exchange: VectorExchange,
+    exchange: HopExchange,
     *further: Observer,
-) -> RankRounds:
-    gradients = GradientWork(context.worker, context.local, layout.stragglers, "drop")
-    worker = Worker(layout.method, context, layout.mixing(context.worker), gradients, float, Deadline(np.inf, 1.0))
-    state = layout.method.start(start.first_params, context)
-    return RankRounds(worker, state, exchange, n_rounds, [*observers, *further], time.perf_counter)
+) -> ExactGocoRounds:
+    return ExactGocoRounds(
+        layout.method,
+        context,
+        layout.method.start(start.first_params, context),
+        exchange,
+        TurnWork(context, layout.stragglers),
+        n_rounds=n_rounds,
+        observers=[*observers, *further],
+        clock=time.perf_counter,
+    )
 
 
-def _alone(layout: Layout, context: WorkerContext, rounds: Callable[[VectorExchange], RankRounds]) -> RankRounds:
+def _alone(message_size: int, rounds: Callable[[HopExchange], ExactGocoRounds]) -> ExactGocoRounds:
     """Go through the rounds without MPI."""
-    options = GossipOptions(Deadline(0.0, 1.0))
-    rank = rounds(GossipExchange(0, [], layout.method.message_size_in(context), options, time.perf_counter))
+    rank = rounds(HopExchange(0, [], message_size, HopOptions(Deadline(0.0, 1.0)), time.perf_counter))
     for action in rank.run():
         if isinstance(action, Compute):
-            action.done = not rank.worker.gradients.compute_block()
+            action.done = not action.block()
     return rank
 
 
 def _on_ranks(
     session: Session,
-    layout: Layout,
+    layout: ExactGocoLayout,
     context: WorkerContext,
-    rounds: Callable[..., RankRounds],
+    rounds: Callable[..., ExactGocoRounds],
     save: Callable[[Array], None],
-) -> RankRounds:
-    from goco_mpi.core.exchange.grace import Unevenness
+) -> ExactGocoRounds:
     from goco_mpi.run.gossip.driver import drive
-    from goco_mpi.run.gossip.gossip_connection import connect_gossip
-    from goco_mpi.run.gossip.graph_communicator import graph_communicator
-    from goco_mpi.run.gossip.share_wait import ShareWait
+    from goco_mpi.run.gossip.exact_goco_connection import ShareWait, connect_hops
+    from goco_mpi.run.gossip.gossip_connection import graph_communicator
 
-    uneven = Unevenness(session.comm.allgather(context.local.load))
     with graph_communicator(session, layout) as graph:
-        exchange, transport = connect_gossip(session, layout, context, graph, uneven)
+        exchange, transport = connect_hops(session, layout, graph, context)
         rank = rounds(exchange, ShareWait(session.members, session.holders))
         with session.members.in_rounds():
             drive(rank, transport, members=session.members)
@@ -159,7 +160,7 @@ def _on_ranks(
     return rank
 
 
-def _best(ranks: Ranks, rank: RankRounds, n_earlier: int, progress: FitProgress, target: int) -> Solution:
+def _best(ranks: Ranks, rank: ExactGocoRounds, n_earlier: int, progress: FitProgress, target: int) -> Solution:
     """Return the solution of the rank that has ended the rounds, or else of the one with the smallest error."""
     has_ended, negated_error = rank.merit()
     ending = Ending(rank.stop_reason == "tolerance", rank.warning()) if has_ended else None

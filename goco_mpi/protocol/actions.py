@@ -1,5 +1,6 @@
 """The actions that a rank's rounds ask their driver for."""
 
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -12,6 +13,8 @@ class Compute:
 
     Attributes
     ----------
+    block : callable () -> bool
+        Computes that part; returns False if the gradient was complete before.
     until : float
         Deadline of the gradient.
     done : bool
@@ -20,7 +23,8 @@ class Compute:
         Set by the driver: whether the deadline has passed.
     """
 
-    until: float = 0.0
+    block: Callable[[], bool]
+    until: float = math.inf
     done: bool = False
     late: bool = False
 

@@ -1,6 +1,7 @@
 """The rounds of one rank as observers see them, whatever the method."""
 
 import dataclasses
+import math
 import operator
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
@@ -40,7 +41,9 @@ class LastRound:
         Times at which the vector was sent, the wait ended, and the vectors were mixed. The first two are equal if the
         rank did not wait, as in the middle of a gradient.
     pieces : sequence of int
-        The shards that the rank has computed for an exact sum, as positions among those that it holds.
+        The shards that the rank has computed in place of a gradient, as positions among those that it holds.
+    pieces_step : int
+        The rank's step at whose start it began them; -1 if they belong to a sum of all ranks.
     only_listened : bool
         Whether a rank that was behind has mixed without sending, before its step in the same round.
     """
@@ -52,11 +55,12 @@ class LastRound:
     waited_s: float = 0.0
     mixed_s: float = 0.0
     pieces: Sequence[int] = ()
+    pieces_step: int = -1
     only_listened: bool = False
 
 
 class Rounds(ABC):
-    """The rounds of one rank: `SumRounds` for exact sums, and `RankRounds` for methods that exchange vectors.
+    """The rounds of one rank: `RankRounds` of a method, `ExactGocoRounds`, or `SumRounds` of exact sums.
 
     Parameters
     ----------
@@ -82,12 +86,8 @@ class Rounds(ABC):
         The reason for which this rank has stopped the run.
     diverged : bool
         Whether this rank's parameters grew without bound.
-    is_idle : bool
-        Whether the rank has nothing to compute, and waits for news from its neighbours.
     has_one_result : bool
         Whether all ranks end with the parameters of one of them.
-    has_exact_sums : bool
-        Whether all ranks have the same parameters after each round.
     set_up_bytes : int
         Bytes that this rank has sent for the set-up of its method, outside of the exchange.
     set_up_s : float
@@ -100,8 +100,7 @@ class Rounds(ABC):
         Calls a function of the user, which may use MPI. A driver may replace it, to transfer messages meanwhile.
     """
 
-    has_one_result: bool
-    has_exact_sums = False
+    has_one_result = False
 
     def __init__(
         self,
@@ -121,7 +120,7 @@ class Rounds(ABC):
         self.last = LastRound()
         self.counts, self.gradient_counts = RunCounts(), gradient_counts
         self.stop_reason: str | None = None
-        self.diverged = self.is_idle = False
+        self.diverged = False
         self.set_up_bytes = 0
         self.set_up_s = 0.0
         self.losses: dict[int, float] = {}
@@ -162,25 +161,25 @@ class Rounds(ABC):
         """The rounds that this rank has skipped, as far as they affect its parameters."""
         return Attendance()
 
-    @abstractmethod
     def known_loss(self) -> float | None:
         """Return F at the parameters of this round if the method knows it."""
+        return None
 
     def method_loss(self) -> float | None:
         """Return the method's own estimate of F, if it has one."""
         return self.known_loss()
 
-    @abstractmethod
     def merit(self) -> tuple[bool, float]:
         """Return a key that is largest for the best rank: whether it has ended, and minus its estimate of F - F*."""
+        return False, -math.inf
 
-    @abstractmethod
     def warning(self) -> str | None:
         """Return the method's warning about its result, if it has one."""
+        return None
 
-    @abstractmethod
     def path(self) -> dict[str, Any] | None:
         """Return the scores of the penalties so far, if the method chooses one."""
+        return None
 
     def submit_loss(self) -> None:
         """Send this rank's part of F to the other ranks, unless they know F from their sums."""

@@ -39,8 +39,8 @@ from numpy.typing import NDArray
 
 import goco_mpi
 from goco_mpi.config.data_source import NO_PATHS
-from goco_mpi.config.schema import NODE_KEYS, RunConfig, to_dict
-from goco_mpi.core.methods import method_class
+from goco_mpi.config.families import family_of
+from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.errors import DISK_FAULTS, InputError
 from goco_mpi.protocol import attendance
 from goco_mpi.record import data_identity
@@ -147,7 +147,7 @@ def first_job(document: Mapping[str, Any]) -> str | None:
 
 def has_one_solver(config: RunConfig) -> bool:
     """Return whether the state of one rank serves all ranks of an experiment, however many they are."""
-    return method_class(config.method.kind).exchange == "standby"
+    return family_of(config.method.kind).has_one_solver
 
 
 def directory_of(out: Path) -> Path:
@@ -523,9 +523,7 @@ def check_same_experiment(
     before = flat(to_dict(read(recorded["config"]))) | {"method.kind": kind}
     now = flat(to_dict(with_rates(config)))
     free = {"decided", "data.encoding", *keys_of_other_meaning(recorded["config"])}
-    free |= {"placement.replication"} if has_one_solver(config) else set()
-    if method_class(config.method.kind).has_standby_holders:  # the states of other methods belong to one placement
-        free.update(NODE_KEYS)
+    free.update(family_of(config.method.kind).keys_free_on_resume)
     if data_identity.identity_in(recorded) and config.data.source not in NO_PATHS:  # the rows will be compared instead
         free |= {"data.source", *["data.target"] * os.path.isfile(config.data.target or "")}  # noqa: PTH113
     free |= {"model.kind"} if config.model.guessed and before["model.guessed"] else set()  # a record has the one in use

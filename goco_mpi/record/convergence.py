@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
+from goco_mpi.config.families import family_of
 from goco_mpi.config.layout import gossip_tolerance
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.methods import method_class
 from goco_mpi.linear.remaining_error import Assessment, is_below, is_near
 from goco_mpi.record.outcome import ALL_ROWS, Outcome
 
@@ -77,7 +77,7 @@ def _with_convergence(config: RunConfig, outcome: Outcome, found: Assessment) ->
     reason = outcome.stopped_by
     if found.allowed is None:
         return outcome
-    if method_class(config.method.kind).has_standby_holders:
+    if family_of(config.method.kind).judges_itself:
         return replace(outcome, converged=reason == "tolerance")
     if found.error is not None and found.error <= found.allowed:
         reason = "tolerance" if gossip_tolerance(config) and reason == "rounds" else reason
@@ -99,7 +99,7 @@ def _remedy(config: RunConfig, n_params: int, has_settled: bool) -> str:
 
     options = config.method
     exact = f"method.kind = '{'goco_exact' if n_params <= MAX_PARAMS else 'lbfgs'}' reaches the optimum."
-    if method_class(options.kind).exchange != "gossip":
+    if "preconditioned" not in options.__struct_fields__:
         return f"Raise rounds. {exact}"
     if not options.preconditioned:
         return f"Without the keys method.learning_rate and method.preconditioned, gossip needs fewer rounds. {exact}"

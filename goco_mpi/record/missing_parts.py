@@ -4,7 +4,7 @@ from dataclasses import astuple, fields
 from typing import Any, cast
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.core.methods import Method, State, WorkerContext
+from goco_mpi.core.methods import Algorithm, Method, State, WorkerContext
 from goco_mpi.protocol.counters import ExchangeCounts, GradientCounts, RunCounts
 from goco_mpi.record.checkpoint_files import LOOSE
 
@@ -41,13 +41,13 @@ def without_counts(other: Stored) -> Stored:
     }
 
 
-def begun_again(own: Stored, has_file: bool, mean: Array, method: Method[Any], context: WorkerContext) -> Stored:
+def begun_again(own: Stored, has_file: bool, mean: Array, method: Algorithm, context: WorkerContext) -> Stored:
     """Return the state of a rank whose method begins again at the mean of the parameters.
 
     Methods conserve sums over all ranks, or keep copies of their neighbours. These are only right if all ranks begin
     again, without older messages. Exact GOCO has neither, and keeps its models.
     """
-    keeps_state = has_file and context.grid is not None and own["state"] is not None
+    keeps_state = has_file and not isinstance(method, Method) and own["state"] is not None
     return own | {
         "state": own["state"] if keeps_state else _with_memory(method.start(mean, context), own["state"]),
         "gradients": own["gradients"] | {"last": None},

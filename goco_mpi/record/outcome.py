@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.config.families import family_of
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.methods import method_class
 from goco_mpi.linear.objectives import LinearLoss
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.protocol.attendance import mean_of
@@ -235,7 +235,7 @@ def strength_of(path: Mapping[str, Any] | None) -> float | None:
 
 def stores_one_row(config: RunConfig) -> bool:
     """Return whether the parameters are stored once for all ranks, which end with the same ones."""
-    return method_class(config.method.kind).has_standby_holders
+    return family_of(config.method.kind).stores_one_row
 
 
 def needs_more_rounds(stopped_by: str, config: Mapping[str, Any]) -> bool:

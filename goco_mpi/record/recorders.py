@@ -32,7 +32,8 @@ class Snapshots(Observer):
     every : int
         Rounds between two snapshots.
     keeps_params : bool
-        If not, only the first and the last snapshot have parameters. The method must then know its loss.
+        If not, only the first and the last snapshot have parameters. All ranks must then have the same ones, and
+        know their loss.
 
     Attributes
     ----------
@@ -116,7 +117,7 @@ class Snapshots(Observer):
     def after_round(self, rank: Rounds) -> None:
         """Take a snapshot if this is the first time at or past the next multiple of ``every``."""
         due = rank.round - rank.round % self.every
-        if rank.has_exact_sums and rank.last.round < due < rank.round:
+        if not self.keeps_params and rank.last.round < due < rank.round:
             self._skipped = due  # other ranks have the parameters of that round
         if max(self.rounds[-1], self._skipped) >= due or (self.keeps_params and rank.lag):
             return
@@ -171,7 +172,7 @@ class EventRecorder(Observer):
         """Record the round."""
         last = rank.last
         if last.gradient is None:
-            self._log.append(last.round, NONE, rank.exchange.received_steps(), last.pieces)
+            self._log.append(last.round, last.pieces_step, rank.exchange.received_steps(), last.pieces)
         else:
             self._log.append(last.round, last.gradient.step, rank.exchange.received_steps(), last.gradient.shards)
 

@@ -5,11 +5,11 @@ from pathlib import Path
 from typing import Any
 
 from goco_mpi.config.data_keys import UNCHECKED
-from goco_mpi.config.gossip_defaults import CONVERGING_KEYS
+from goco_mpi.config.families import family_of
+from goco_mpi.config.families.base import CONVERGING_KEYS
 from goco_mpi.config.keys import keys_of, value_of
 from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.methods import method_class
 from goco_mpi.errors import InputError
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.resumable import resumable_checkpoints
@@ -45,7 +45,7 @@ def _as_recorded(config: RunConfig, recorded: RunConfig, is_study: bool) -> RunC
             return True
         if key.startswith("method.") and config.method.kind != recorded.method.kind:
             return False
-        if key in CONVERGING_KEYS and not method_class(config.method.kind).has_standby_holders:
+        if key in family_of(config.method.kind).converging_keys:
             return False  # the plain method is a choice of the user
         return key in known and key != "rounds" and value_of(config, key) == known[key].default
 

@@ -3,11 +3,13 @@
 import dataclasses
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any, ClassVar
 
 from goco_mpi.compute import kernel_check, threads
-from goco_mpi.config.layout import step_schedule
+from goco_mpi.config.layout import Layout
+from goco_mpi.config.learning_rates import step_schedule
 from goco_mpi.core.local_objective import LocalObjective, RowObjective
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.received_weights import Given
@@ -16,6 +18,7 @@ from goco_mpi.errors import DiskError, as_disk_error, may_be_of_socket
 from goco_mpi.mpi import launcher
 from goco_mpi.mpi.membership.presence import answers
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.start import MPI
 from goco_mpi.pieces.ranks import Ranks, tried
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
@@ -62,6 +65,11 @@ class Engine(ABC):
 
     checkpoint_writer: ClassVar[type[CheckpointWriter]]
     failure_handler: ClassVar[type[RankFailureHandler]]
+
+    @staticmethod
+    def graph(session: Session, layout: Layout) -> AbstractContextManager[MPI.Intracomm]:
+        """Return the context of `RankInput.graph`: a null communicator if the engine needs none. Collective."""
+        return nullcontext(MPI.Intracomm())
 
     def __init__(self, session: Session, problem: RankInput, control: Control) -> None:
         layout, local, point = problem.layout, problem.local, control.resume_point

@@ -22,7 +22,7 @@ from goco_mpi.protocol import attendance
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.record.endings import STOPPED_EARLY
 from goco_mpi.record.host_shares import deal_rows
-from goco_mpi.record.outcome import Outcome, RankFailure, stores_one_row
+from goco_mpi.record.outcome import Outcome, RankFailure
 from goco_mpi.record.slow_ranks import find_slow, middle
 from goco_mpi.run import evaluate
 from goco_mpi.run.engine import Engine
@@ -134,7 +134,7 @@ class Evaluation:
     ) -> None:
         session, rank, config, local = run.session, run.rank, run.config, run.problem.local
         self._run, self.ends, self.stopped_by = run, ends, stopped_by
-        self._ranks = [end.rank for end in ends]
+        self._ranks, self._are_equal = [end.rank for end in ends], rank.has_one_result
         self._failed = sorted(set(range(session.size)) - set(self._ranks))
         survivors = run.layout.without(self._failed) if self._failed else None
         self._lost = None
@@ -158,7 +158,7 @@ class Evaluation:
             local = with_new_owners(run.layout, local, session.rank, survivors)
             self.owned_shards = list(itertools.compress(held, survivors.owned(session.rank, held)))
         self._history, self._mean_params = evaluate.history(
-            session, local, run.snapshots, losses, rank.has_one_result, bool(self._failed), config.record.rank_loss
+            session, local, run.snapshots, losses, self._are_equal, bool(self._failed), config.record.rank_loss
         )
         self._loss_start = None if run.resumed_from is None else session.comm.allreduce(local.loss(run.problem.start))
         outcome, self.given = self._collected(last_round, scratch)
@@ -170,8 +170,7 @@ class Evaluation:
         session, rank, problem, layout = run.session, run.rank, run.problem, run.layout
         failures = run.failures.noticed if run.failures else {}
         own = run.counts(), failures, run.given(last_round), run.pace(), rank.set_up_s, run.events.table()
-        one_row = stores_one_row(run.config)
-        stacked_params, gathered = stack(session, rank.result, own, rank.has_one_result, scratch, one_row)
+        stacked_params, gathered = stack(session, rank.result, own, self._are_equal, scratch)
         times = None
         if run.timeline is not None:
             times = list(one_by_one(session.comm, run.timeline.table(rank.exchange.degree, run.needs.clock_offset_s)))
@@ -216,7 +215,7 @@ class Evaluation:
         if n_unscored := sum(n_test_rows.get(rank, 0) for rank in self._failed):
             facts["unscored"] = {"ranks": self._failed, "rows": n_unscored, "of": sum(n_test_rows.values())}
         elif self.has_all_rows and self.stopped_by not in STOPPED_EARLY and last["test_score"] is not None:
-            params = run.rank.result if run.rank.has_one_result else self._mean_params
+            params = run.rank.result if self._are_equal else self._mean_params
             scores = evaluate.scores_without_refit(run.session, local, params)
             facts["overfitting"] = scores.overfitting(last["loss"])
             facts["test_log_loss"] = scores.log_loss(local.objective)

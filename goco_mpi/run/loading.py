@@ -6,8 +6,9 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
+from typing import cast
 
-from goco_mpi.config.layout import Layout
+from goco_mpi.config.layout import Layout, SumLayout
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.shard_holders import with_even_owners
@@ -97,7 +98,7 @@ def load(
     InputError
         If the data cannot be read, or do not fit the config; the same on every rank.
     """
-    start, config, has_standby = time.perf_counter(), layout.config, layout.method.exchange == "standby"
+    start, config, has_standby = time.perf_counter(), layout.config, layout.defers_replicas
 
     n_test_rows: dict[int, int] = {}
 
@@ -123,7 +124,7 @@ def load(
             estimate = partial(estimated_size, config.data, config.seed, location, config)
             holders = deal_for_files(session, holders, location.n_bytes, estimate, is_rough=not has_standby)
         if has_standby:
-            layout = layout.with_holders(holders)
+            layout = cast("SumLayout", layout).with_holders(holders)
             rows = load_without_late(session, holders, location, load_on)
         else:
             layout = replace(layout, placement=with_even_owners(layout.placement))

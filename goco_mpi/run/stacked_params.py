@@ -13,23 +13,21 @@ from goco_mpi.record.outcome import STACKED_BYTES
 
 
 def stack[T](
-    session: Session, params: Array, facts: T, equal: bool, directory: Path | None, one_row: bool = False
+    session: Session, params: Array, facts: T, one_row: bool, directory: Path | None
 ) -> tuple[Array | None, list[T]]:
     """Return the parameters of all ranks on `Session.root`, shape (n_ranks, n_params), and their facts. Collective.
 
-    A large result repeats one read-only row if all ranks have ``equal`` parameters. Otherwise it is mapped from a file
-    without a name in ``directory``, by default in that for temporary files. With ``one_row`` it has only the root's.
+    With ``one_row`` it has only the root's parameters. A large result is mapped from a file without a name in
+    ``directory``, by default in that for temporary files.
     """
     shape = session.comm.Get_size(), params.size
     is_large = shape[0] * params.nbytes > STACKED_BYTES
     stacked, of_ranks = None, []
     if session.root and one_row:
         stacked = np.array([params])
-    elif session.root and equal:
-        stacked = np.broadcast_to(params, shape) if is_large else np.tile(params, (shape[0], 1))
     elif session.root:
         stacked = _on_disk(shape, directory) if is_large else np.empty(shape)
-    for rank, (row, own) in enumerate(one_by_one(session.comm, (None if equal or one_row else params, facts))):
+    for rank, (row, own) in enumerate(one_by_one(session.comm, (None if one_row else params, facts))):
         assert stacked is not None  # only the root receives rows
         if row is not None:
             stacked[rank] = row

@@ -2,12 +2,13 @@
 
 import contextlib
 import dataclasses
+import importlib
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.data_source import NO_PATHS
@@ -34,8 +35,15 @@ from goco_mpi.run.engine import Engine
 from goco_mpi.run.first_save import FirstSave
 from goco_mpi.run.loading import Loading, load
 from goco_mpi.run.setup import Control, RankInput, needs_of
-from goco_mpi.run.sums.sum_engine import SumEngine
 
+ENGINES = {
+    "gossip": ("gossip.gossip_engine", "GossipEngine"),
+    "allreduce": ("gossip.baseline_engines", "AllreduceEngine"),
+    "central": ("gossip.baseline_engines", "MasterEngine"),
+    "models": ("gossip.exact_goco_engine", "ExactGocoEngine"),
+    "standby": ("sums.sum_engine", "SumEngine"),
+}
+"""The module and the class for each `Algorithm.exchange`. A rank imports only the engine of its method."""
 Describe = Callable[[Outcome], Outcome]
 """Adds the facts of the model and its data to an outcome."""
 
@@ -194,24 +202,17 @@ def _load_rows(
 
 def graph_of(session: Session, layout: Layout) -> AbstractContextManager[MPI.Intracomm]:
     """Return the context of `RankInput.graph`. Collective."""
-    if layout.method.exchange in ("standby", "allreduce"):
-        return contextlib.nullcontext(MPI.Intracomm())
-    from goco_mpi.run.gossip.graph_communicator import graph_communicator
-
-    return graph_communicator(session, layout)
+    return _engine(layout).graph(session, layout)
 
 
 def set_up(session: Session, problem: RankInput, control: Control) -> Engine:
-    """Choose the engine of the method, and return this rank's run with it. Collective."""
-    if problem.layout.method.exchange == "standby":
-        return SumEngine(session, problem, control)
-    if problem.layout.grid is None:
-        from goco_mpi.run.gossip.gossip_engine import GossipEngine  # the default method needs none of its modules
+    """Return this rank's run with the engine of its method. Collective."""
+    return _engine(problem.layout)(session, problem, control)
 
-        return GossipEngine(session, problem, control)
-    from goco_mpi.run.gossip.exact_goco_engine import ExactGocoEngine
 
-    return ExactGocoEngine(session, problem, control)
+def _engine(layout: Layout) -> type[Engine]:
+    module, name = ENGINES[layout.method.exchange]
+    return cast("type[Engine]", getattr(importlib.import_module(f"goco_mpi.run.{module}"), name))
 
 
 def minimize_problem(

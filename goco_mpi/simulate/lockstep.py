@@ -8,12 +8,11 @@ method also has a stacked form, `goco_mpi.simulate.matrix_rounds` computes the s
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import repeat
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.core.exact_goco.method import ExactState
 from goco_mpi.core.gradient_work import GradientWork
 from goco_mpi.core.methods import Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.master import MASTER, write_message
@@ -44,7 +43,6 @@ def run_in_lockstep(
     batch: Batch | None = None,
     observe: Observe = lambda round_, stacked_params: True,
     count: Count = lambda n_shard_gradients: None,
-    ended: Callable[[str | None, str | None], object] = lambda reason, warning: None,
     continuation: Continuation | None = None,
 ) -> Array:
     """Run ``n_rounds`` rounds of a method and return all workers' parameters.
@@ -62,8 +60,6 @@ def run_in_lockstep(
         First parameters of every worker.
     late, batch, observe, count, continuation
         As in `goco_mpi.simulate.matrix_rounds.simulate`.
-    ended : callable (reason, warning)
-        Called before the last ``observe``. The reason is None unless the method has ended the rounds itself.
 
     Returns
     -------
@@ -79,23 +75,19 @@ def run_in_lockstep(
     states = [method.start(start, context) for context in contexts]
     works = [GradientWork(context.worker, context.local, stragglers, late, batch) for context in contexts]
     counted = [[0] * len(context.neighbors) for context in contexts]
-    message_size = method.message_size_in(contexts[0])
+    message_size = method.message_size(len(start))
     stacked_params = np.tile(start, (len(states), 1))
-    first_round, best = continuation.round, states[0]
     for i, stored in enumerate(continuation.rank_states(states)):
         states[i], counted[i] = stored["state"], stored["counted"]
         works[i].load_state_dict(stored["gradients"])
-        for _ in () if stored["shares"] is None else states[i].shares.load_state_dict(stored["shares"]):
-            pass
-    edges = _edges_of_hops(method, contexts, mixings, stragglers)
+    edges = Edges(contexts, [range(len(context.neighbors)) for context in contexts], stragglers, mixings)
     if continuation.stored is not None:
-        for of_hop, newest in zip(edges, continuation.stored.common["messages"], strict=True):
-            of_hop.newest = newest
-        best, stacked_params = _results(method, states, np.stack([method.result(state) for state in states]))
-        n_rounds = n_rounds if method.end_reason(best) is None else first_round
+        edges.newest = continuation.stored.common["messages"]
+        stacked_params = np.stack([method.result(state) for state in states])
     continuation.present = partial(_present, states, works, counted, edges)
-    *relayed, deliver = _deliveries(method, states, edges)
-    n_counted = sum(work.counts.shard_gradients for work in works)
+    deliveries = {"gossip": edges.deliver, "allreduce": _average, "central": partial(_through_master, states[MASTER])}
+    deliver = cast("Deliver", deliveries[method.exchange])
+    n_counted, first_round = sum(work.counts.shard_gradients for work in works), continuation.round
     for t in range(first_round, n_rounds):
         if not observe(t, stacked_params):
             return stacked_params
@@ -107,75 +99,36 @@ def run_in_lockstep(
         n_shard_gradients = sum(work.counts.shard_gradients for work in works)
         count(n_shard_gradients - n_counted)
         n_counted = n_shard_gradients
-        for hop, of_hop_before in enumerate(relayed, 1):
-            inboxes, messages = of_hop_before(messages, t), [np.full(message_size, np.nan) for _ in states]
-            for state, inbox, message in zip(states, inboxes, messages, strict=True):
-                method.relay(state, inbox, hop, message)
         for i, inbox in enumerate(deliver(messages, t)):
             method.receive(states[i], messages[i], inbox, mixings[i].of_step(t, inbox, counted[i]), eta)
         stacked_params = np.stack([method.result(state) for state in states])
         if has_diverged(stacked_params):
             raise divergence(t, eta if method.steps else None)
-        best, stacked_params = _results(method, states, stacked_params)
-        if method.end_reason(best) is not None:
-            n_rounds = t + 1
-            break
-    ended(method.end_reason(best), method.warning(best))
     observe(max(n_rounds, first_round), stacked_params)
     return stacked_params
 
 
-def _results(method: Method[Any], states: Sequence[State], own_results: Array) -> tuple[State, Array]:
-    """Return the best state, and the parameters that the workers would end with."""
-    best = max(states, key=method.merit)
-    return best, np.tile(best.params, (len(states), 1)) if method.has_standby_holders else own_results
-
-
 def _present(
-    states: Sequence[State], works: Sequence[GradientWork], counted: Sequence[list[int]], edges: Sequence[_Edges]
+    states: Sequence[State], works: Sequence[GradientWork], counted: Sequence[list[int]], edges: Edges
 ) -> SimulatorState:
     """Return the state between two rounds."""
     ranks = [
-        flatten({"state": state, "shares": _of_shares(state), "gradients": work.state_dict(), "counted": of_rank})
+        flatten({"state": state, "gradients": work.state_dict(), "counted": of_rank})
         for state, work, of_rank in zip(states, works, counted, strict=True)
     ]
-    return SimulatorState({"messages": [of_hop.newest for of_hop in edges]}, ranks)
-
-
-def _of_shares(state: State) -> dict[str, Any] | None:
-    """Return the part of the state of exact GOCO that `flatten` leaves out."""
-    return state.shares.state_dict() if isinstance(state, ExactState) else None
+    return SimulatorState({"messages": edges.newest}, ranks)
 
 
 def _gradient(method: Method[Any], state: State, work: GradientWork, t: int) -> Gradient | None:
     """Return the gradient that a worker uses in round ``t``: a new one, part of one, its last one, or None."""
     if method.needs_gradient(state, t):
-        work.start(state.params, t, t, method.encoding(state), method.task(state))
+        work.start(state.params, t, t, method.encoding(state))
         while work.compute_block():
             pass
         found = work.finish()
     else:
         found = work.last
     return None if found is None else found.gradient
-
-
-def _edges_of_hops(
-    method: Method[Any], contexts: Sequence[WorkerContext], mixings: Sequence[Mixing], stragglers: StragglerModel
-) -> list[_Edges]:
-    """Return the edges of each hop of a round; none unless the method gossips."""
-    if method.exchange != "gossip":
-        return []
-    hops = zip(*(method.hops(context) for context in contexts), strict=True)
-    return [_Edges(contexts, places, mixings, stragglers) for places in hops]
-
-
-def _deliveries(method: Method[Any], states: Sequence[State], edges: Sequence[_Edges]) -> list[Deliver]:
-    """Return a function for each hop of a round that delivers its messages in the way that the method needs."""
-    if method.exchange == "allreduce":
-        return [_average]
-    if method.exchange == "central":
-        return [partial(_through_master, states[MASTER])]
-    return [of_hop.deliver for of_hop in edges]
 
 
 def _average(messages: Sequence[Array], t: int) -> Iterator[list[Received]]:
@@ -194,15 +147,15 @@ def _through_master(master: State, messages: Sequence[Array], t: int) -> Iterato
     yield from repeat([Received(answer, 0)], len(messages) - 1)
 
 
-class _Edges:
+class Edges:
     """The newest message that each worker has received from each of its neighbours at some ``places``."""
 
     def __init__(
         self,
         contexts: Sequence[WorkerContext],
         places: Sequence[Sequence[int]],
-        mixings: Sequence[Mixing],
         stragglers: StragglerModel,
+        mixings: Sequence[Mixing] = (),
     ) -> None:
         edges = [(one.worker, one.neighbors[place]) for one in contexts for place in places[one.worker]]
         self._dest, self._source = np.array(edges, dtype=np.int64).reshape(-1, 2).T

@@ -5,15 +5,18 @@ of the method itself. `goco_mpi.simulate.matrix_rounds` tests those functions in
 """
 
 import heapq
+from abc import ABC, abstractmethod
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, override
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.core.exact_goco.held_shares import Turn
+from goco_mpi.core.exact_goco.method import GocoExact
 from goco_mpi.core.gradient_work import FinishedGradient
 from goco_mpi.core.methods import Gradient, Method, State, WorkerContext
 from goco_mpi.core.minibatches import Batch
@@ -51,7 +54,7 @@ class Start:
 
 
 def replay_gossip(
-    method: Method[Any],
+    method: Method[Any] | GocoExact,
     contexts: Sequence[WorkerContext],
     mixings: Sequence[Mixing],
     step_size: Callable[[int], float],
@@ -68,7 +71,7 @@ def replay_gossip(
 
     Parameters
     ----------
-    method : Method
+    method : Method or GocoExact
     contexts : sequence of WorkerContext, length n_workers
     mixings : sequence of Mixing, length n_workers
     step_size : callable round -> float
@@ -94,7 +97,9 @@ def replay_gossip(
     if starts is None:
         starts = [Start(method.start(start, context)) for context in contexts]
     workers = [
-        _Worker(method, context, mixing, table, begin, batch)
+        _ExactGocoWorker(method, context, table, begin)
+        if isinstance(method, GocoExact)
+        else _MethodWorker(method, context, table, begin, mixing, step_size, batch)
         for context, mixing, table, begin in zip(contexts, mixings, events, starts, strict=True)
     ]
     for worker in workers:
@@ -106,7 +111,7 @@ def replay_gossip(
     while ready:
         worker = workers[heapq.heappop(ready)[1]]
         if worker.message is None:
-            worker.message = worker.send(step_size) if worker.hop == 0 else worker.relay()
+            worker.message = worker.send()
             for hop in range(len(worker.hops)) if worker.done else (worker.hop,):  # the last message goes to all
                 messages.add((worker.index, worker.step, hop), worker.message)
                 for other in waiting.pop((worker.index, worker.step, hop), []):
@@ -118,7 +123,7 @@ def replay_gossip(
         if missing is not None:
             waiting[missing].append(worker)
             continue
-        worker.receive(messages.take(needed), workers, step_size)
+        worker.receive(messages.take(needed), workers)
         heapq.heappush(ready, (worker.round, worker.index))
     for worker in workers:
         if not worker.done:
@@ -126,7 +131,7 @@ def replay_gossip(
                 f"The events are inconsistent: step {worker.step} of rank {worker.index} uses a message that depends "
                 "on this step."
             )
-    return np.stack([method.result(worker.state) for worker in workers])
+    return np.stack([worker.result() for worker in workers])
 
 
 def replay_allreduce(
@@ -212,37 +217,28 @@ class _Messages:
         return taken
 
 
-class _Worker:
-    """One worker and its progress through its events."""
+class _Worker(ABC):
+    """One worker and its progress through its events. ``hops`` has the places of the neighbours of each hop."""
 
     def __init__(
-        self,
-        method: Method[Any],
-        context: WorkerContext,
-        mixing: Mixing,
-        events: Events,
-        start: Start,
-        batch: Batch | None,
+        self, context: WorkerContext, events: Events, start: Start, hops: Sequence[Sequence[int]], message_size: int
     ) -> None:
         self.index = context.worker
         self.local = context.local
-        self.method = method
         self.neighbors = context.neighbors
-        self.hops, self.hop = method.hops(context), 0
-        self.hop_of = {context.neighbors[place]: hop for hop, places in enumerate(self.hops) for place in places}
+        self.hops, self.hop = hops, 0
+        self.hop_of = {context.neighbors[place]: hop for hop, places in enumerate(hops) for place in places}
         self.inbox: list[Received] = []
-        self.message_size = method.message_size_in(context)
-        self.mixing, self.counted = mixing, list(start.counted) or [0] * len(self.neighbors)
+        self.message_size = message_size
         self.events = events
-        self.batch = batch
         self.first = self.step = start.step
         self.end = start.step + len(events.table)
         self.received = {
             j: newest for j, newest in zip(context.neighbors, start.received, strict=False) if newest is not None
         }
-        self.state = start.state
+        self.state: Any = start.state
         self.message: Array | None = None
-        self.gradients = {} if start.last is None else {start.last.step: start.last.gradient}
+        self.gradients: dict[int, Any] = {} if start.last is None else {start.last.step: start.last.gradient}
         self.last_use = {int(point): step for step, point in enumerate(events.points, start.step) if point != NONE}
 
     @property
@@ -312,45 +308,19 @@ class _Worker:
         used = [(self.neighbors[place], int(self.events.used[self.row, place])) for place in self.hops[self.hop]]
         return [None if step == NONE else (j, step, self.hop) for j, step in used]
 
-    def send(self, step_size: Callable[[int], float]) -> Array:
-        """Compute the gradient at the present parameters, if any step uses it, and return the message of this step."""
-        if self.step in self.last_use:
-            self.gradients[self.step] = self._gradient(
-                self.events.finished_shards(self.last_use[self.step] - self.first)
-            )
-        point = int(self.events.points[self.row])
-        gradient = None if point == NONE else self.gradients[point]
-        message = np.empty(self.message_size)
-        self.method.send(self.state, gradient, 0.0 if self.done else step_size(self.round), self.round, message)
-        if gradient is not None and self.last_use[point] == self.step:
-            del self.gradients[point]
+    def send(self) -> Array:
+        """Return the message of this hop. A step begins with its gradient, if any step uses that."""
+        message, gradient = np.empty(self.message_size), None
+        if self.hop == 0:
+            if self.step in self.last_use:
+                shards = self.events.finished_shards(self.last_use[self.step] - self.first)
+                self.gradients[self.step] = self._compute(shards)
+            if (point := int(self.events.points[self.row])) != NONE:
+                gradient = self.gradients.pop(point) if self.last_use[point] == self.step else self.gradients[point]
+        self._write(gradient, message)
         return message
 
-    def _gradient(self, shards: list[int] | None) -> Gradient:
-        """Return the gradient of these shards, or of all, at the present parameters."""
-        params = self.state.params.copy()
-        if (task := self.method.task(self.state, shards or [])) is not None:
-            for _ in task.blocks():
-                pass
-            return Gradient(params, params, task=task)
-        encoding = self.method.encoding(self.state)
-        local = self.local if encoding is None else self.local.reweighted(encoding.weights)
-        if self.batch is not None:
-            local = self.batch.of(local, self.index, self.step)
-        if shards is None:
-            return Gradient(local.gradient(params), params)
-        vector = sum((local.gradient(params, shard) for shard in shards), start=np.zeros_like(params))
-        return Gradient(vector, params, len(shards) / local.n_shards)
-
-    def relay(self) -> Array:
-        """Return the message of a later hop."""
-        message = np.empty(self.message_size)
-        self.method.relay(self.state, self.inbox, self.hop, message)
-        return message
-
-    def receive(
-        self, messages: Sequence[Array | None], workers: Sequence[_Worker], step_size: Callable[[int], float]
-    ) -> None:
+    def receive(self, messages: Sequence[Array | None], workers: Sequence[_Worker]) -> None:
         """Process the messages of the neighbours, and go on to the next hop or step."""
         assert self.message is not None
         self.inbox = [
@@ -359,10 +329,95 @@ class _Worker:
         ]
         self.hop = (self.hop + 1) % len(self.hops)
         if self.hop == 0:
-            mixing = self.mixing.of_step(self.round, self.inbox, self.counted)
-            self.method.receive(self.state, self.message, self.inbox, mixing, step_size(self.round))
+            self._mix(self.message)
             self.inbox, self.step = [], self.step + 1
         self.message = None
+
+    @abstractmethod
+    def _compute(self, shards: list[int] | None) -> Any:
+        """Return the gradient of these shards, or of all, at the present parameters."""
+
+    @abstractmethod
+    def _write(self, gradient: Any, message: Array) -> None:
+        """Write the message of this hop."""
+
+    @abstractmethod
+    def _mix(self, own: Array) -> None:
+        """End the step with the messages of its last hop."""
+
+    @abstractmethod
+    def result(self) -> Array:
+        """Return the parameters that the worker ends with."""
+
+
+class _MethodWorker(_Worker):
+    def __init__(
+        self,
+        method: Method[Any],
+        context: WorkerContext,
+        events: Events,
+        start: Start,
+        mixing: Mixing,
+        step_size: Callable[[int], float],
+        batch: Batch | None,
+    ) -> None:
+        degree = len(context.neighbors)
+        super().__init__(context, events, start, [range(degree)], method.message_size(context.local.n_params))
+        self._method, self._mixing, self._step_size, self._batch = method, mixing, step_size, batch
+        self._counted = list(start.counted) or [0] * degree
+
+    @override
+    def _compute(self, shards: list[int] | None) -> Gradient:
+        params, encoding = self.state.params.copy(), self._method.encoding(self.state)
+        local = self.local if encoding is None else self.local.reweighted(encoding.weights)
+        if self._batch is not None:
+            local = self._batch.of(local, self.index, self.step)
+        if shards is None:
+            return Gradient(local.gradient(params), params)
+        vector = sum((local.gradient(params, shard) for shard in shards), start=np.zeros_like(params))
+        return Gradient(vector, params, len(shards) / local.n_shards)
+
+    @override
+    def _write(self, gradient: Gradient | None, message: Array) -> None:
+        self._method.send(self.state, gradient, 0.0 if self.done else self._step_size(self.round), self.round, message)
+
+    @override
+    def _mix(self, own: Array) -> None:
+        mixing = self._mixing.of_step(self.round, self.inbox, self._counted)
+        self._method.receive(self.state, own, self.inbox, mixing, self._step_size(self.round))
+
+    @override
+    def result(self) -> Array:
+        return self._method.result(self.state)
+
+
+class _ExactGocoWorker(_Worker):
+    def __init__(self, method: GocoExact, context: WorkerContext, events: Events, start: Start) -> None:
+        super().__init__(context, events, start, method.hops(context), method.message_size_in(context))
+        self._method = method
+
+    @override
+    def _compute(self, shards: list[int] | None) -> Turn:
+        turn = self._method.next_turn(self.state, shards or [])
+        assert turn is not None  # its shards are given
+        for _ in turn.blocks():
+            pass
+        return turn
+
+    @override
+    def _write(self, gradient: Turn | None, message: Array) -> None:
+        if self.hop == 0:
+            self._method.send(self.state, gradient, self.round, message)
+        else:
+            self._method.relay(self.state, self.inbox, self.hop, message)
+
+    @override
+    def _mix(self, own: Array) -> None:
+        self._method.receive(self.state, self.inbox)
+
+    @override
+    def result(self) -> Array:
+        return np.asarray(self.state.params)
 
 
 def replay_sums(

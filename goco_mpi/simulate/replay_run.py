@@ -16,17 +16,19 @@ import copy
 import dataclasses
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from functools import partial
+from typing import Any, cast
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.config.layout import batch, staged, step_schedule
+from goco_mpi.config.layout import batch
+from goco_mpi.config.learning_rates import staged, step_schedule
 from goco_mpi.config.reading import recorded_config
 from goco_mpi.config.schema import RunConfig, is_own_model, replace
-from goco_mpi.core.methods import Method, WorkerContext
-from goco_mpi.core.methods.lbfgs import resume
+from goco_mpi.core.exact_solver import resume
+from goco_mpi.core.methods import Algorithm, WorkerContext
 from goco_mpi.data.own_model.own_problem import OwnProblem
 from goco_mpi.data.own_model.sketches import difference
 from goco_mpi.data.problem import PooledProblem, load_problem
@@ -35,6 +37,7 @@ from goco_mpi.protocol.attendance import Attendance
 from goco_mpi.record.checkpoint_files import (
     LOOSE,
     DamagedError,
+    has_one_solver,
     in_mean,
     is_of_this_version,
     ranks_in,
@@ -165,14 +168,15 @@ def _compared(
     def distances(one: Array, other: Array) -> Array:
         return np.asarray(np.abs(one - other).max(axis=1) / scale)
 
-    has_ended = config.method.kind == "lbfgs" and result["stopped_by"] in SOLVER_ENDS
+    has_ended = has_one_solver(config) and result["stopped_by"] in SOLVER_ENDS
     n_further = int(run.history["round"][-1]) if has_ended else 0
-    found, disturbed = _parameters(run, config, problem, tables, schedule, n_further)
+    replays = _Replays(run, config, problem, tables, schedule)
+    found, disturbed = replays.parameters(n_further)
     n_steps = sum(len(table) - 1 for table in tables)
     replayed = Replay(distances(found, recorded), n_steps, float(distances(found, disturbed).max()))
     if replayed.agrees or not has_ended:
         return replayed
-    in_last_round, _ = _parameters(run, config, problem, tables, schedule, n_further=0)
+    in_last_round, _ = replays.parameters(n_further=0)
     differences = np.minimum(replayed.differences, distances(in_last_round, recorded))
     return dataclasses.replace(replayed, differences=differences)
 
@@ -189,76 +193,88 @@ def _own_problem(run: RunRecord, config: RunConfig, model: str | None) -> OwnPro
     return problem
 
 
-def _parameters(
-    run: RunRecord,
-    config: RunConfig,
-    problem: PooledProblem | OwnProblem,
-    tables: list[NDArray[np.int32]],
-    schedule: Callable[[int], float],
-    n_further: int,
-) -> tuple[Array, Array]:
-    """Return the final parameters of all ranks, and for a sensitive method those with other rounding errors."""
-    n_workers = len(tables)
-    layout = recorded_layout(run, config, n_workers)
-    local_objectives = [problem.local_objective(layout, worker) for worker in range(n_workers)]
-    first_params = read_first_params(run.path)
-    start = np.zeros(len(problem.start)) if first_params is None else first_params
-    drawn = batch(config)
-    contexts = layout.contexts(local_objectives, problem.n_rows)
+class _Replays:
+    """Computes the final parameters of all ranks, and for a sensitive method those with other rounding errors."""
 
-    is_resumed = run.run["result"].get("resumed_from") is not None
+    def __init__(
+        self,
+        run: RunRecord,
+        config: RunConfig,
+        problem: PooledProblem | OwnProblem,
+        tables: list[NDArray[np.int32]],
+        schedule: Callable[[int], float],
+    ) -> None:
+        self._run, self._config, self._problem, self._schedule = run, config, problem, schedule
+        self._layout = layout = recorded_layout(run, config, len(tables))
+        self._locals = [problem.local_objective(layout, worker) for worker in range(len(tables))]
+        self._contexts = layout.contexts(self._locals, problem.n_rows)
+        self._events = [Events(table, len(layout.graph.neighbors(worker))) for worker, table in enumerate(tables)]
+        first_params = read_first_params(run.path)
+        self._start = np.zeros(len(problem.start)) if first_params is None else first_params
+        self._is_resumed = run.run["result"].get("resumed_from") is not None
 
-    def starts() -> list[Start] | None:
-        return _starts(run, layout.method, contexts, start) if is_resumed else None
+    def parameters(self, n_further: int) -> tuple[Array, Array]:
+        """Return both. A solver that has not ended gets up to ``n_further`` more rounds."""
+        others = {"standby": partial(self._sums, n_further), "allreduce": self._allreduce, "models": self._exact_goco}
+        return others.get(self._layout.method.exchange, self._gossip)()
 
-    if layout.method.exchange == "standby":
-        events = [Events(table, 0) for table in tables]
+    def _starts(self) -> list[Start] | None:
+        return _starts(self._run, self._layout.method, self._contexts, self._start) if self._is_resumed else None
+
+    def _replayed(self, method: Any, contexts: list[WorkerContext], schedule: Callable[[int], float]) -> Array:
+        mixings = [self._layout.mixing(context.worker) for context in contexts]
+        drawn, starts = batch(self._config), self._starts()
+        return replay_gossip(method, contexts, mixings, schedule, self._events, self._start, drawn, starts)
+
+    def _gossip(self) -> tuple[Array, Array]:
+        if not self._config.method.preconditioned:
+            found = self._replayed(self._layout.method, self._contexts, self._schedule)
+            return found, found
+        if not any(self._run.run["result"]["rounds"]):
+            path = str(self._run.path)
+            raise InputError(f"{path!r} was stopped before its first round, so there is nothing to replay.")
+        self._is_resumed = any(one.step for one in self._starts() or ())  # after a stop in the set-up, it began anew
 
         def replayed(disturbed: bool) -> Array:
-            solver = layout.method.start(start, contexts[0])
-            if is_resumed:
+            sums = PreconditionerSetUp(self._layout, self._locals, self._start, disturbed)
+            return self._replayed(sums.method, self._contexts, staged(self._config, sums.schedule))
+
+        return replayed(disturbed=False), replayed(disturbed=True)
+
+    def _exact_goco(self) -> tuple[Array, Array]:
+        """Return the parameters of the rank with which all have ended."""
+        layout, rounded = self._layout, copy.copy(cast("PooledProblem", self._problem))
+        found = self._replayed(layout.method, self._contexts, self._schedule)
+        train = rounded.train
+        weights = np.nextafter(train.weights, train.weights * np.resize([0.0, 2.0], train.n_rows))
+        rounded.train = train.changed(weights=weights)
+        contexts = layout.contexts([rounded.local_objective(layout, worker) for worker in range(layout.n_workers)])
+        disturbed = self._replayed(layout.method, contexts, self._schedule)
+        best = [int(np.abs(found - read_params(self._run.path)[0]).max(axis=1).argmin())] * layout.n_workers
+        return found[best], disturbed[best]
+
+    def _allreduce(self) -> tuple[Array, Array]:
+        method, drawn = self._layout.method, batch(self._config)
+        replayed = partial(replay_allreduce, method, self._contexts, self._schedule, self._events, self._start, drawn)
+        found = replayed(starts=self._starts())
+        if not (method.sensitive or self._config.model.is_own):
+            return found, found
+        return found, replayed(disturbed=True, starts=self._starts())
+
+    def _sums(self, n_further: int) -> tuple[Array, Array]:
+        run = self._run
+
+        def replayed(disturbed: bool) -> Array:
+            solver = self._layout.method.start(self._start, self._contexts[0])
+            if self._is_resumed:
                 stored = (_part(run, rank, solver) for rank in _stored_ranks(run))
                 if "state" not in (newest := max(stored, key=solver_round, default={})):
                     raise InputError(f"{str(run.path / START)!r} is damaged: no file has the state of the solver.")
                 resume(solver, newest)
-            return replay_sums(solver, contexts, events, disturbed, int(run.history["round"][-1]), n_further)
+            last_round = int(run.history["round"][-1])
+            return replay_sums(solver, self._contexts, self._events, disturbed, last_round, n_further)
 
         return replayed(disturbed=False), replayed(disturbed=True)
-    if layout.method.exchange == "allreduce":
-        events = [Events(table, 0) for table in tables]
-        found = replay_allreduce(layout.method, contexts, schedule, events, start, drawn, starts=starts())
-        if not (layout.method.sensitive or config.model.is_own):
-            return found, found
-        return found, replay_allreduce(
-            layout.method, contexts, schedule, events, start, drawn, disturbed=True, starts=starts()
-        )
-    topology = layout.topology
-    mixings = [layout.mixing(worker) for worker in range(n_workers)]
-    events = [Events(table, len(topology.neighbors(worker))) for worker, table in enumerate(tables)]
-    if config.method.preconditioned:
-        if not any(run.run["result"]["rounds"]):
-            raise InputError(f"{str(run.path)!r} was stopped before its first round, so there is nothing to replay.")
-        is_resumed = is_resumed and any(one.step for one in starts() or ())  # after a stop in the set-up, it began anew
-        both = (PreconditionerSetUp(layout, local_objectives, start, disturbed) for disturbed in (False, True))
-        found, other = (
-            replay_gossip(sums.method, contexts, mixings, staged(config, sums.schedule), events, start, drawn, starts())
-            for sums in both
-        )
-        return found, other
-    found = replay_gossip(layout.method, contexts, mixings, schedule, events, start, drawn, starts())
-    if layout.grid is not None and isinstance(
-        problem, PooledProblem
-    ):  # all ranks have ended with the parameters of one
-        weights = np.nextafter(
-            problem.train.weights, problem.train.weights * np.resize([0.0, 2.0], problem.train.n_rows)
-        )
-        rounded = copy.copy(problem)
-        rounded.train = problem.train.changed(weights=weights)
-        contexts = layout.contexts([rounded.local_objective(layout, worker) for worker in range(n_workers)])
-        disturbed = replay_gossip(layout.method, contexts, mixings, schedule, events, start, drawn, starts())
-        best = [int(np.abs(found - read_params(run.path)[0]).max(axis=1).argmin())] * n_workers
-        return found[best], disturbed[best]
-    return found, found
 
 
 def _stored_ranks(run: RunRecord) -> list[int]:
@@ -286,12 +302,12 @@ def _part(run: RunRecord, rank: int, like: object) -> Stored:
         raise InputError(f"{error}.") from None
 
 
-def _starts(run: RunRecord, method: Method[Any], contexts: list[WorkerContext], params: Array) -> list[Start]:
+def _starts(run: RunRecord, method: Algorithm, contexts: list[WorkerContext], params: Array) -> list[Start]:
     """Return the states in which the ranks of a resumed run started."""
     found = {rank: _part(run, rank, method.start(params, contexts[rank])) for rank in _stored_ranks(run)}
     if len(found) == len(contexts) and not any(LOOSE in one for one in found.values()):
         return [_start(found[context.worker], method, context) for context in contexts]
-    if method.exchange != "gossip" or not all("attendance" in one for one in found.values()):
+    if method.exchange not in ("gossip", "models") or not all("attendance" in one for one in found.values()):
         raise InputError(
             f"{str(run.path)!r} cannot be replayed: the checkpoint from which it was resumed lacks some ranks. Its "
             "events are intact, and goco report and goco predict work. Run the experiment again to replay it."
@@ -307,7 +323,7 @@ def _starts(run: RunRecord, method: Method[Any], contexts: list[WorkerContext], 
     return list(map(start_of, contexts))
 
 
-def _start(stored: dict[str, Any], method: Method[Any], context: WorkerContext) -> Start:
+def _start(stored: dict[str, Any], method: Algorithm, context: WorkerContext) -> Start:
     received = [
         None
         if channel is None or channel["vector"] is None
@@ -316,7 +332,7 @@ def _start(stored: dict[str, Any], method: Method[Any], context: WorkerContext) 
     ]
     state = method.resumed(stored["state"], context)
     counted = stored["exchange"].get("counted", ())
-    return Start(state, stored["counts"].rounds, received, stored["gradients"]["last"], counted)
+    return Start(state, stored["counts"].rounds, received, stored["gradients"].get("last"), counted)
 
 
 def _recorded_schedule(config: RunConfig, step_size: float) -> Callable[[int], float]:

@@ -4,29 +4,20 @@ import functools
 import itertools
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.compatibility import with_rates
-from goco_mpi.config.layout import (
-    Layout,
-    batch,
-    ends_in_two_sums,
-    gossip_tolerance,
-    lay_out,
-    needs_curvature,
-    staged,
-    step_schedule,
-    synchronous_curvature,
-)
+from goco_mpi.config.families import family_of
+from goco_mpi.config.layout import ExactGocoLayout, Layout, batch, ends_in_two_sums, gossip_tolerance, lay_out
+from goco_mpi.config.learning_rates import needs_curvature, staged, step_schedule, synchronous_curvature
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.config.size_limits import check_ranks
 from goco_mpi.core import encoding, metrics
-from goco_mpi.core.exchange.allreduce_exchange import N_STATUS_NUMBERS
-from goco_mpi.core.exchange.messages import HEADER_SIZE
-from goco_mpi.core.methods import WorkerContext
+from goco_mpi.core.exact_goco.method import ExactState
+from goco_mpi.core.methods import Method, WorkerContext
 from goco_mpi.core.methods.goco import age_grows
 from goco_mpi.core.methods.preconditioned import safe_step
 from goco_mpi.core.mixing import Mixing
@@ -51,6 +42,7 @@ from goco_mpi.record.memory import process_bytes
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.simulate.checkpoint.continuation import Continuation, earlier_rows, plain_rows
 from goco_mpi.simulate.checkpoint.simulation_checkpoints import Checkpoints
+from goco_mpi.simulate.exact_goco_lockstep import ExactGocoLockstep
 from goco_mpi.simulate.lockstep import run_in_lockstep
 from goco_mpi.simulate.matrix import StackedMethod, links_of, matrix_form, stacked_method
 from goco_mpi.simulate.matrix.matrix_adaptive_weights import StackedAdaptiveWeights
@@ -94,7 +86,6 @@ class Simulation:
         self.config = config = self.layout.config
         self.problem = _own_problem(self.layout) if config.model.is_own else load_problem(config)
         self.start = self.problem.start
-        self._synchronous = self.layout.method.exchange == "allreduce"
         self._sent_bytes: list[int] = []  # in each round of a method whose messages have different sizes
         self.end_reason: str | None = None
         self.warning: str | None = None
@@ -189,7 +180,7 @@ class Simulation:
             test_baseline=self.problem.objective.test_baseline,
             sites=self.problem.sites,
         )
-        needs_error &= self.layout.method.exchange == "gossip"
+        needs_error &= family_of(self.config.method.kind).estimates_error
         if needs_error or self.config.record.optimum:
             ended = Ended(outcome.params, outcome.history[-1]["loss"], outcome.first_loss, bool(self.start.any()))
             tolerance = gossip_tolerance(self.config) or DEFAULT_TOLERANCE if needs_error else None
@@ -209,25 +200,20 @@ class Simulation:
 
     def gradient_dissimilarity(self) -> float | None:
         """Return how much the shards' gradients at 0 differ; None if the method does not depend on it."""
-        return None if self.layout.method.has_standby_holders else self.built_in.gradient_dissimilarity()
+        return self.built_in.gradient_dissimilarity() if isinstance(self.method, Method) else None
 
     def bytes_sent(self, round_: int) -> int:
         """Return the number of bytes that all workers have sent before a round, headers included."""
         in_rounds = (
-            sum(self._sent_bytes[:round_]) if self._sent_bytes else self._n_messages(round_) * self._message_bytes
+            sum(self._sent_bytes[:round_]) if self._sent_bytes else self.layout.n_messages(round_) * self._message_bytes
         )
         sums = self.preconditioner_set_up
         return in_rounds + (sums.bytes_sent if sums is not None and round_ else 0)
 
-    def _n_messages(self, n_rounds: int) -> int:
-        if (schedule := self.layout.topology.schedule) is not None:
-            return schedule.n_messages(n_rounds)
-        return n_rounds * (self.layout.n_workers if self._synchronous else 2 * len(self.layout.topology.edges))
-
     @functools.cached_property
     def _message_bytes(self) -> int:
-        size = self.layout.method.message_size_in(self.layout.context(0, self.local_objectives[0]))
-        return (size + (N_STATUS_NUMBERS if self._synchronous else HEADER_SIZE)) * 8
+        size = self.layout.message_size(self.layout.context(0, self.local_objectives[0]))
+        return (size + self.layout.header_size) * 8
 
     @property
     def contexts(self) -> list[WorkerContext]:
@@ -268,8 +254,10 @@ class Simulation:
         self, observe: Observe, count: Count = lambda n_shard_gradients: None, continuation: Continuation | None = None
     ) -> Array:
         """Simulate the rounds with the method itself, one worker after the other. It is slower, and works for all."""
-        if self.layout.method.exchange == "standby":
-            return self._run_sums(observe, count, continuation or Continuation())
+        exact = {"standby": self._run_sums, "models": self._run_exact_goco}
+        return exact.get(self.method.exchange, self._run_in_lockstep)(observe, count, continuation or Continuation())
+
+    def _run_in_lockstep(self, observe: Observe, count: Count, continuation: Continuation) -> Array:
         return run_in_lockstep(
             self.method,
             self.contexts,
@@ -282,7 +270,6 @@ class Simulation:
             batch=batch(self.config),
             observe=observe,
             count=count,
-            ended=self._ended,
             continuation=continuation,
         )
 
@@ -307,8 +294,12 @@ class Simulation:
                 raise divergence(t, None)
         return np.asarray(stacked_params)
 
-    def _ended(self, reason: str | None, warning: str | None) -> None:
-        self.end_reason, self.warning = reason, warning
+    def _run_exact_goco(self, observe: Observe, count: Count, continuation: Continuation) -> Array:
+        def ended(best: ExactState) -> None:
+            self.end_reason, self.warning = best.end_reason, best.warning
+
+        workers = ExactGocoLockstep(cast("ExactGocoLayout", self.layout), self.contexts, self.start, continuation)
+        return workers.run(self.config.rounds, observe, count, ended)
 
     def _matrix_form(self) -> StackedMethod | None:
         """Return the matrix form of the method, ready for round 0; None if it has no such form."""

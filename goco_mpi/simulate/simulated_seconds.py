@@ -10,7 +10,8 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.compatibility import with_rates
-from goco_mpi.config.layout import batch, staged
+from goco_mpi.config.layout import batch
+from goco_mpi.config.learning_rates import staged
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.errors import InputError, RunError

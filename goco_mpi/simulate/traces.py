@@ -17,8 +17,7 @@ from goco_mpi.config.layout import Layout
 from goco_mpi.config.readable_config import readable_config
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.cost_model import CostModel
-from goco_mpi.core.exchange.allreduce_exchange import N_STATUS_NUMBERS
-from goco_mpi.core.exchange.messages import HEADER_SIZE
+from goco_mpi.core.methods import Method
 from goco_mpi.errors import InputError
 from goco_mpi.record.events import NONE, Events
 from goco_mpi.record.gradient_seconds import mean_gradient_s
@@ -126,7 +125,7 @@ def _gradient_times(run: RunRecord, layout: Layout, steps: Sequence[_Steps]) -> 
     A gradient that was stopped counts with the time until then. Without a timeline there is one number per rank, the
     mean.
     """
-    standby = layout.method.has_standby_holders
+    standby = not isinstance(layout.method, Method)
     held = [layout.placement.shards_of(rank) for rank in range(layout.n_workers)]
     seconds = [
         mean_gradient_s(row, max(len(own), 1) if standby else None) for row, own in zip(run.ranks, held, strict=True)
@@ -175,9 +174,7 @@ def _overhead_s(run: RunRecord) -> float:
 def _latency_s(run: RunRecord, layout: Layout, steps: Sequence[_Steps]) -> float:
     """Return the latency, from the message times of the timeline or else from the shortest waiting time of a rank."""
     allreduce = layout.method.exchange == "allreduce"
-    n_numbers = layout.method.message_size(read_params(run.path).shape[1]) + (
-        N_STATUS_NUMBERS if allreduce else HEADER_SIZE
-    )
+    n_numbers = layout.method.message_size(read_params(run.path).shape[1]) + layout.header_size
     link_s = 8 * n_numbers / layout.config.simulate.bytes_per_s
     shortest_wait_s: float = min(row["wait_s"] / max(row["rounds"], 1.0) for row in run.ranks)
     if allreduce:

@@ -24,7 +24,7 @@ from typing import Any
 FROZEN_S = 5
 
 MOMENTS = {
-    "setup": ("goco_mpi.run.gossip.gossip_engine", "first_curvature"),
+    "setup": ("goco_mpi.run.gossip.gossip_engine", "largest_curvature"),
     "gather": ("goco_mpi.run.evaluate", "history"),
     "write": ("goco_mpi.record.run_directory", "write_run"),
 }

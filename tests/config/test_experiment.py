@@ -4,7 +4,8 @@ import scipy.sparse as sp
 from experiment_tables import changed, plain_config
 from sklearn.datasets import dump_svmlight_file
 
-from goco_mpi.config.layout import lay_out, step_schedule
+from goco_mpi.config.layout import lay_out
+from goco_mpi.config.learning_rates import step_schedule
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError
 

@@ -8,7 +8,8 @@ import pytest
 import scipy_optimum
 from hessians import hessian
 
-from goco_mpi.config.layout import lay_out, synchronous_curvature
+from goco_mpi.config.layout import lay_out
+from goco_mpi.config.learning_rates import synchronous_curvature
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import to_dict
 from goco_mpi.core.local_objective import ModelObjective

@@ -10,9 +10,9 @@ import pytest
 from experiment_tables import changed, plain_config
 
 from goco_mpi.config.layout import lay_out
+from goco_mpi.core.exact_solver import RoundState, resume
 from goco_mpi.core.gradient_work import FinishedGradient
 from goco_mpi.core.methods import Gradient, Method, State, method_kinds
-from goco_mpi.core.methods.lbfgs import RoundState, resume
 from goco_mpi.core.mixing import Received
 from goco_mpi.data.problem import load_problem
 from goco_mpi.protocol.deadline import Deadline

@@ -12,7 +12,7 @@ from hessians import hessian
 
 from goco_mpi import minimize
 from goco_mpi.config.layout import lay_out
-from goco_mpi.core.methods import lbfgs
+from goco_mpi.core import exact_solver as lbfgs
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.pieces.piece_holders import PieceHolders

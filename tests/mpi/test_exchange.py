@@ -19,7 +19,7 @@ from goco_mpi.core.exchange.allreduce_exchange import N_STATUS_NUMBERS
 from goco_mpi.core.exchange.messages import HEADER_SIZE
 from goco_mpi.data.readers import locate
 from goco_mpi.mpi.session import Session
-from goco_mpi.run.gossip.allreduce_transport import AllreduceTransport
+from goco_mpi.run.gossip.baseline_engines import AllreduceTransport
 from goco_mpi.run.gossip.driver import drive
 from goco_mpi.run.gossip.gossip_transport import TAG
 from goco_mpi.run.loading import load

@@ -45,9 +45,9 @@ def test_no_rank_allocates_the_parameters_of_all(session, monkeypatch, equal):
     rows = [np.arange(50.0) + (0 if equal else rank) for rank in range(session.size)]
     stacked, ranks = stacked_params.stack(session, rows[session.rank], session.rank, equal, None)
     assert ranks == list(range(session.size)) * session.root
-    np.testing.assert_equal(stacked, np.array(rows) if session.root else None)
-    if session.root:
-        assert np.shares_memory(stacked[-1], rows[0]) if equal else isinstance(stacked.base, np.memmap)
+    np.testing.assert_equal(stacked, np.array(rows[:1] if equal else rows) if session.root else None)
+    if session.root and not equal:
+        assert isinstance(stacked.base, np.memmap)
 
 
 @pytest.mark.parametrize("has_directory", [True, False])

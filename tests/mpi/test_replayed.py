@@ -15,7 +15,8 @@ import pytest
 from experiment_tables import changed
 from whole_runs import MANY_ROUNDS, EndOnSlowRank
 
-from goco_mpi.config.layout import lay_out, step_schedule
+from goco_mpi.config.layout import lay_out
+from goco_mpi.config.learning_rates import step_schedule
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import WorkerContext

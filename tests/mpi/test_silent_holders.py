@@ -9,7 +9,7 @@ import pytest
 PROGRAM = """
 import time
 import goco_mpi
-from goco_mpi.run.gossip.share_wait import ShareWait
+from goco_mpi.run.gossip.exact_goco_connection import ShareWait
 
 def hang(self, rank):
     if rank.context.worker > 0 and rank.counts.rounds == 1:

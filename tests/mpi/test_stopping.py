@@ -22,7 +22,7 @@ from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.protocol.observed_rounds import LastRound
 from goco_mpi.protocol.observer import CallAfterRound
 from goco_mpi.record.outcome import Outcome
-from goco_mpi.run.gossip.allreduce_transport import AllreduceTransport
+from goco_mpi.run.gossip.baseline_engines import AllreduceTransport
 from goco_mpi.run.setup import Control
 from goco_mpi.run.stop_conditions import StopConditions
 from goco_mpi.run.training import train_experiment

@@ -16,7 +16,7 @@ from small_problems import PROBLEMS
 from sum_runs import SumRun
 
 from goco_mpi.compute import fused
-from goco_mpi.core.methods.lbfgs import Lbfgs
+from goco_mpi.core.exact_solver import Lbfgs
 from goco_mpi.exact_sums.rules import sum_messages
 from goco_mpi.linear.solvers import checks, line_search, preconditioner, step_history
 from goco_mpi.pieces.column_terms import ColumnTerm

@@ -1,1 +1,1 @@
-"""The parts of exact GOCO (`goco_mpi.core.exact_goco.method`). A *share* is the shards that one rank owns."""
+"""Exact GOCO, which gossips quadratic models. Begin with ``method.py``. A *share* is the shards that one rank owns."""

@@ -2,15 +2,16 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, override
+from typing import Any
 
 from goco_mpi.core.exact_goco.expansion import MAX_REACH, Expansion, Reach, expand, first_expansion
+from goco_mpi.core.exact_goco.grid import Grid
 from goco_mpi.core.exact_goco.hessian import sample_fraction
 from goco_mpi.core.exact_goco.minimum import Inverse, Minimum, inverse_of, minimum_of
 from goco_mpi.core.exact_goco.model import Laggard, Model, Point
 from goco_mpi.core.exact_goco.steps import Steps
 from goco_mpi.core.local_objective import RowObjective
-from goco_mpi.core.methods.base import Task, WorkerContext
+from goco_mpi.core.methods.base import WorkerContext
 from goco_mpi.errors import InputError
 from goco_mpi.linear.problem import Problem
 
@@ -54,16 +55,15 @@ class HeldShares:
         If the objective is no built-in model, or has too many parameters.
     """
 
-    def __init__(self, context: WorkerContext, is_warm: bool = False) -> None:
+    def __init__(self, context: WorkerContext, grid: Grid, is_warm: bool = False) -> None:
         if not isinstance(context.local, RowObjective):
             raise InputError(
                 "method.kind = 'goco_exact' needs the Hessian of a built-in model. Got an objective of your own. Use "
                 "method.kind = 'lbfgs'."
             )
         check_size(context.local.n_params)
-        assert context.grid is not None  # the layout of this method has one
         assert isinstance(context.terms, Problem)  # as the model is built in
-        self.rank, self.grid, self.problem = context.worker, context.grid, context.terms
+        self.rank, self.grid, self.problem = context.worker, grid, context.terms
         self.held = sorted(self.grid.holders.held(self.rank), key=lambda share: share != self.rank)
         objective = self.problem.objective
         self.shape = objective.n_features, objective.n_outputs
@@ -146,7 +146,7 @@ class HeldShares:
 
 
 @dataclass(eq=False)
-class Turn(Task):
+class Turn:
     """The computation of the model of one share.
 
     Attributes
@@ -165,6 +165,8 @@ class Turn(Task):
         The state of the rows; at the end the new one.
     model : Model or None
         The result.
+    work : float
+        At the end: its duration relative to a gradient on the same shards.
     """
 
     shares: HeldShares
@@ -176,10 +178,11 @@ class Turn(Task):
     table: Mapping[int, Model]
     expansion: Expansion | None
     model: Model | None = None
+    work: float = 1.0
 
     @property
-    @override
     def shards(self) -> list[int]:
+        """The shards, as positions among those that the rank holds."""
         return self.shares.places_of(self.share)
 
     @property
@@ -191,8 +194,8 @@ class Turn(Task):
         newest = self.table.get(self.share)
         return self.shares.n_unfinished < 2 and newest is not None and self.shares.round_of(newest.stamp) >= self.round
 
-    @override
     def blocks(self) -> Iterator[None]:
+        """Compute the model without a change of the rank's state, and yield after every block of work."""
         shares, problem, earlier = self.shares, self.shares.problem, self.expansion
         shares.n_unfinished += 1
         if earlier is None:

@@ -6,16 +6,18 @@
     stop     when every share is in the table, and all are expanded near x_i
 
 Each share counts once, from any holder and at any age, so there are no weights and no learning rate. An old
-model errs only by its curvature. The other parts are in `goco_mpi.core.exact_goco`:
+model errs only by its curvature. The other parts are in this folder:
 
-=================================  ==================
+=================================  ===================
+the rounds of a rank               ``rounds.py``
+its waits and pauses               ``hop_exchange.py``
 holders, neighbours and hops       ``grid.py``
 a rank's copies, and its turns     ``held_shares.py``
 the model of a share               ``expansion.py``
 messages, and sums of models       ``model.py``
 the step                           ``minimum.py``
 the stop                           ``progress.py``
-=================================  ==================
+=================================  ===================
 
 This is our extension of GOCO, and not a method of the paper.
 
@@ -33,14 +35,14 @@ import numpy as np
 
 from goco_mpi.compute import threads
 from goco_mpi.compute.vectors import Array
+from goco_mpi.core.exact_goco.grid import Grid
 from goco_mpi.core.exact_goco.held_shares import HeldShares, Turn
 from goco_mpi.core.exact_goco.model import Model, Point, added, message_size
 from goco_mpi.core.exact_goco.progress import Progress
-from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext
+from goco_mpi.core.methods.base import Algorithm, State, WorkerContext
 from goco_mpi.core.methods.options import MethodOptions
-from goco_mpi.core.mixing import Mixing, Received
+from goco_mpi.core.mixing import Received
 from goco_mpi.core.table import POSITIVE, Number, Seconds
-from goco_mpi.core.topology import Topology
 from goco_mpi.linear.solvers.checks import INFINITE_LOSS
 from goco_mpi.linear.solvers.state import Ending
 
@@ -92,26 +94,37 @@ class ExactState(State):
     has_news: bool = False
     shard_passes: float = 0.0
 
+    @property
+    def merit(self) -> tuple[bool, float]:
+        """A key that is largest for the best rank. Its error is infinite while a share is missing."""
+        return self.progress.ending is not None, -self.progress.error
 
-class GocoExact(Method[ExactState]):
-    """See the module."""
+    @property
+    def end_reason(self) -> str | None:
+        """The reason for which this rank ends the run; None if more rounds may improve the parameters."""
+        if (ending := self.progress.ending) is None:
+            return None
+        return "tolerance" if ending.converged else "no_progress"
+
+    @property
+    def warning(self) -> str | None:
+        """The cause for which the run has not converged, unless it only needs more rounds."""
+        return self.progress.doubt(self.shares, self.round)
+
+
+class GocoExact(Algorithm):
+    """The functions of a round, in their order: `next_turn`, `send`, `relay` for each later hop, and `receive`."""
 
     options = GocoExactOptions
     coded = False
-    has_standby_holders = True
+    exchange = "models"
     steps = False
     steps_along_gradient = False
     reaches_optimum = True
     sensitive = True
-    is_patient = True
 
-    def __init__(self, tolerance: float) -> None:
-        self.tolerance = tolerance
-
-    @classmethod
-    def from_options(cls, options: GocoExactOptions, topology: Topology, seed: int) -> GocoExact:
-        """Return the method with these options."""
-        return cls(options.tolerance)
+    def __init__(self, tolerance: float, grid: Grid) -> None:
+        self.tolerance, self.grid = tolerance, grid
 
     def start(self, params: Array, context: WorkerContext) -> ExactState:
         """Return a state with empty tables.
@@ -121,14 +134,22 @@ class GocoExact(Method[ExactState]):
         InputError
             If the objective is no built-in model, or has too many parameters.
         """
-        shares = HeldShares(context, is_warm=bool(params.any()))
+        shares = HeldShares(context, self.grid, is_warm=bool(params.any()))
         table = params.reshape(shares.shape).copy()
         return ExactState(
             params.copy(), Point(table, np.zeros(len(table))), shares, [{} for _ in range(shares.grid.n_hops)]
         )
 
-    def task(self, state: ExactState, shards: Sequence[int] | None = None) -> Turn | None:
-        """Return the computation of a share: the own one, unless the model of a copy has missed a round."""
+    def resumed(self, state: ExactState, context: WorkerContext) -> ExactState:
+        """Return the state without an ending, as the tolerance may have changed."""
+        state.progress.restart()
+        return state
+
+    def next_turn(self, state: ExactState, shards: Sequence[int] | None = None) -> Turn | None:
+        """Return the computation of a share: the own one, unless the model of a replica has missed a round.
+
+        It is None if no new model of this rank would change the sum. A replay names the ``shards`` of the turn.
+        """
         shares, table, progress = state.shares, state.tables[0], state.progress
         wanted = [share for share in shares.held if share not in table]
         if progress.is_complete or state.has_news:  # a few shares alone would lead far away
@@ -140,14 +161,10 @@ class GocoExact(Method[ExactState]):
         share = shares.next_of(wanted, table, state.round) if shards is None else shares.share_with(shards)
         return shares.turn(share, state.point, state.round, table, progress.has_point, progress.is_far)
 
-    def needs_gradient(self, state: ExactState, round_: int) -> bool:
-        """Return whether a new model of a share of this rank would change the sum."""
-        return self.task(state) is not None
-
-    def send(self, state: ExactState, gradient: Gradient | None, step_size: float, round_: int, out: Array) -> None:
+    def send(self, state: ExactState, turn: Turn | None, round_: int, out: Array) -> None:
         """Send the new model to the group. Without one, send the models of the held shares again in turn."""
         shares, table, state.round = state.shares, state.tables[0], round_
-        if gradient is not None and isinstance(turn := gradient.task, Turn):
+        if turn is not None:
             share, state.has_news = turn.share, False
             state.shard_passes += turn.work * len(turn.shards)
             if (model := shares.finish(turn)).stamp > _stamp(table, share):
@@ -166,9 +183,7 @@ class GocoExact(Method[ExactState]):
             state.tables[hop][cell] = _sum(state.tables[hop - 1], state.point)
         _write(out, hop, cell, state.tables[hop].get(cell))
 
-    def receive(
-        self, state: ExactState, own: Array, inbox: Sequence[Received], mixing: Mixing, step_size: float
-    ) -> None:
+    def receive(self, state: ExactState, inbox: Sequence[Received]) -> None:
         """Take in the models of the last hop, and go to the minimum of their sum."""
         self._take_in(state, inbox, len(state.tables) - 1)
         if _version(state.tables[-1]) <= state.progress.stamp:
@@ -197,9 +212,8 @@ class GocoExact(Method[ExactState]):
 
     def hops(self, context: WorkerContext) -> list[list[int]]:
         """Return the places of the neighbours in each level of the grid."""
-        assert context.grid is not None  # the layout of this method has one
-        hops = [context.grid.hop_between(context.worker, other) for other in context.neighbors]
-        return [[place for place, own in enumerate(hops) if own == hop] for hop in range(context.grid.n_hops)]
+        hops = [self.grid.hop_between(context.worker, other) for other in context.neighbors]
+        return [[place for place, own in enumerate(hops) if own == hop] for hop in range(self.grid.n_hops)]
 
     def message_size(self, n_params: int) -> int:
         """Return the numbers in a message for a model with one output. With several classes there are fewer."""
@@ -207,33 +221,7 @@ class GocoExact(Method[ExactState]):
 
     def message_size_in(self, context: WorkerContext) -> int:
         """Return the numbers in a message."""
-        return N_LABELS + message_size(*HeldShares(context).shape)
-
-    def counts(self, state: ExactState) -> dict[str, int]:
-        """Return the work of the gradients and the Hessians."""
-        return {"shard_passes": round(state.shard_passes)}
-
-    def merit(self, state: ExactState) -> tuple[bool, float]:
-        """See `Method`. The error is half the distance of all rows, and infinite while a share is missing."""
-        return state.progress.ending is not None, -state.progress.error
-
-    def estimated_loss(self, state: ExactState) -> float | None:
-        """Return F at the outputs at which the rows are expanded, if all shares are known."""
-        return state.progress.loss if state.progress.is_complete else None
-
-    def end_reason(self, state: ExactState) -> str | None:
-        """Return the reason for which this rank ends the run."""
-        ending = state.progress.ending
-        return None if ending is None else "tolerance" if ending.converged else "no_progress"
-
-    def warning(self, state: ExactState) -> str | None:
-        """Return the cause for which the run has not converged, unless it only needs more rounds."""
-        return state.progress.doubt(state.shares, state.round)
-
-    def resumed(self, state: ExactState, context: WorkerContext) -> ExactState:
-        """Return the state without an ending, as the tolerance may have changed."""
-        state.progress.restart()
-        return state
+        return N_LABELS + message_size(*HeldShares(context, self.grid).shape)
 
 
 def _stamp(table: dict[int, Model], cell: int) -> float:

@@ -1,7 +1,7 @@
 """Gossip with the neighbours of a round: send to all of them, and wait for those that are usually in time."""
 
 import math
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Any, override
 
@@ -15,15 +15,9 @@ from goco_mpi.core.exchange.wait_policy import WaitPolicy
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.mixing import Received
 from goco_mpi.core.timetable import Timetable
-from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.attendance import MIN_GAP
 from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.deadline import Deadline
-
-MIN_PAUSE_S, MAX_PAUSE_S, PAUSE_GROWTH = 0.02, 4.0, 2.0
-"""A rank without work or news sends its message again after a pause. The pauses grow, so that few rounds pass."""
-POLL_S = 0.25
-"""Longest time in a pause between two looks at the stop conditions."""
 
 
 @dataclass(slots=True)
@@ -74,8 +68,6 @@ class GossipOptions:
         methods require. None: each rank stops as soon as it receives the request.
     restarts : bool
         Whether ranks mix only vectors of ranks that have removed the same number of failed ranks.
-    hops : sequence of sequence of int
-        The neighbours of each hop of a round, by their positions. Default: one hop with all.
     uneven : Unevenness, optional
         A learned deadline allows for it (`goco_mpi.core.exchange.grace`).
     timetable : Timetable, optional
@@ -86,7 +78,6 @@ class GossipOptions:
     loss_values: LatestValues | None = None
     stop_within: int | None = None
     restarts: bool = False
-    hops: Sequence[Sequence[int]] = ()
     uneven: Unevenness | None = None
     timetable: Timetable | None = None
 
@@ -104,6 +95,8 @@ class GossipExchange(VectorExchange):
     options : GossipOptions
     clock : callable () -> float
     """
+
+    mixes_neighbors = True
 
     def __init__(
         self,
@@ -130,26 +123,19 @@ class GossipExchange(VectorExchange):
         self._removed: set[int] = set()
         self._n_removed = 0
         self._unsent_round = 0
-        self._hops = [list(places) for places in options.hops] or [list(range(len(neighbors)))]
-        # The partners of a later hop may have waited in all hops before.
-        deadlines = [options.deadline, *(options.deadline.times(1 + hop) for hop in range(1, len(self._hops)))]
-        self._policies = [
-            self._policy([neighbors[place] for place in places], deadline)
-            for places, deadline in zip(self._hops, deadlines, strict=True)
-        ]
-        self._hop, self.wait_policy = 0, self._policies[0]
-        self._partners = self._targets = [neighbors[place] for place in self._hops[0]]
-        self._steps = [-1] * len(neighbors)
-        self._pause_s = MIN_PAUSE_S
+        self.wait_policy = self._policy()
+        self._policies = [self.wait_policy]
+        self._partners = self._targets = list(neighbors)
         self._postpones = self.wait_policy.synchronous
         self._counts_before = ExchangeCounts()
 
-    def _policy(self, partners: Sequence[Neighbor], deadline: Deadline) -> WaitPolicy:
-        uneven, grace = self._options.uneven, None
+    def _policy(self) -> WaitPolicy:
+        deadline, uneven, timetable = self._options.deadline, self._options.uneven, self._options.timetable
+        grace = None
         if deadline.learns and uneven is not None and (uneven.pause_s > 0.0 or not uneven.has_equal_loads):
-            max_lead = MAX_ROUNDS_BEHIND if self._options.timetable is None else self._options.timetable.max_lead
-            grace = Grace(uneven, self._rank, {partner.rank: partner.receive for partner in partners}, max_lead)
-        return WaitPolicy(partners, deadline, self._clock(), grace)
+            max_lead = MAX_ROUNDS_BEHIND if timetable is None else timetable.max_lead
+            grace = Grace(uneven, self._rank, {one.rank: one.receive for one in self.neighbors}, max_lead)
+        return WaitPolicy(self.neighbors, deadline, self._clock(), grace)
 
     @property
     def gradient_obsolete(self) -> bool:
@@ -182,30 +168,6 @@ class GossipExchange(VectorExchange):
         for policy in self._policies:
             policy.start_work(self._clock())
 
-    @property
-    def n_hops(self) -> int:
-        """Number of hops in a round."""
-        return len(self._hops)
-
-    def begin_hop(self, hop: int) -> None:
-        """Turn to the neighbours of a hop."""
-        self._hop, self.wait_policy = hop, self._policies[hop]
-        self._partners = self._targets = [self.neighbors[place] for place in self._hops[hop]]
-
-    def pause(self, round_: int, has_news: Callable[[list[Received]], bool], action: Wait) -> Iterator[None]:
-        """Wait until a neighbour has begun this round or has sent news, or for a time. A synchronous rank does not."""
-        channels, end_s = [neighbor.receive for neighbor in self.neighbors], self._clock() + self._pause_s
-        while channels and not self.wait_policy.synchronous:
-            if has_news([Received(channel.vector, 0) for channel in channels]):
-                self._pause_s = max(self._pause_s / math.sqrt(PAUSE_GROWTH), MIN_PAUSE_S)
-                break
-            if self.newest_round >= round_ or self._clock() >= end_s:
-                self._pause_s = min(PAUSE_GROWTH * self._pause_s, MAX_PAUSE_S)
-                break
-            action.until = min(end_s, self._clock() + POLL_S)
-            yield
-        self._start_work()
-
     # Sending.
 
     @property
@@ -221,7 +183,7 @@ class GossipExchange(VectorExchange):
         return self._message.params
 
     def start_send(self, round_: int, step: int) -> None:
-        """Send the vector to every neighbour of the hop, or of the round."""
+        """Send the vector to every neighbour of the round."""
         self._round, self._next_round = round_, round_ + 1
         if self._postpones:
             self._take_in_postponed()
@@ -333,16 +295,11 @@ class GossipExchange(VectorExchange):
     def end_wait(self) -> None:
         """End the wait, and update the deadline and the failure detectors."""
         self.wait_policy.end(self._clock())
-        if 0 < self._hop == self.n_hops - 1:
-            self._start_work()
 
     def received(self, round_: int) -> tuple[Array, list[Received]]:
-        """Return this rank's own message and the newest vector of each neighbour of the hop."""
+        """Return this rank's own message and the newest vector of each neighbour."""
         self.stopped |= 0 < self._stop_round <= round_ + 1
         channels = [neighbor.receive for neighbor in self._partners]
-        if self.n_hops > 1:
-            for place, channel in zip(self._hops[self._hop], channels, strict=True):
-                self._steps[place] = channel.vector_step
         if self._options.restarts:
             usable = [channel.vector_status.n_failed == self._n_removed for channel in channels]
             return self._message.params, [
@@ -353,8 +310,6 @@ class GossipExchange(VectorExchange):
 
     def received_steps(self) -> list[int]:
         """Return the senders' steps of the vectors that `received` returns, -1 where there is none."""
-        if self.n_hops > 1:  # newer messages of an earlier hop may have arrived since
-            return list(self._steps)
         channels = [neighbor.receive for neighbor in self.neighbors]
         if self._options.restarts:
             return [c.vector_step if c.vector_status.n_failed == self._n_removed else -1 for c in channels]

@@ -45,6 +45,8 @@ class MasterExchange(GossipExchange):
     clock : callable () -> float
     """
 
+    mixes_neighbors = False
+
     def __init__(
         self,
         rank: int,

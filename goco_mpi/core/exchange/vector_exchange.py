@@ -1,7 +1,7 @@
 """The interface between a rank's rounds and the exchange of its vectors with other ranks."""
 
 from abc import abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 from goco_mpi.compute.vectors import Array
@@ -39,21 +39,10 @@ class VectorExchange(Exchange):
         """Whether earlier messages have to leave before the next one is sent."""
         return False
 
+    mixes_neighbors = False
+    """Whether each rank mixes the vectors that it has from its neighbours, of whatever round."""
     is_muted = False
     """Whether gossip leaves out the sending, as the rank's parameters are far behind."""
-
-    @property
-    def n_hops(self) -> int:
-        """Number of vectors that the rank sends in a round, each to other neighbours."""
-        return 1
-
-    def begin_hop(self, hop: int) -> None:
-        """Send to the neighbours of this hop, wait for them, and receive from them, until the next call."""
-        return
-
-    def pause(self, round_: int, has_news: Callable[[list[Received]], bool], action: Wait) -> Iterator[None]:
-        """Wait before a round in which the rank has nothing to compute. Each yield asks for the action."""
-        return iter(())
 
     @abstractmethod
     def send_buffer(self) -> Array:

@@ -16,23 +16,18 @@ from goco_mpi.protocol.deadline import TIME_SLICES_S, Deadline
 
 FIRST_GOSSIP_S = 0.05
 """Automatic deadline for messages in the first round, before any duration was measured."""
-PATIENT_FACTOR, PATIENT_FIRST_S, PATIENT_LEAST_S = 0.5, 0.5, TIME_SLICES_S
-"""Factor, first and shortest deadline of a patient method."""
 NETWORK_WEIGHT = 30.0
 """Weight of a second in the network relative to a second of work, for an automatic deadline.
 
 With the factor 0.1 the deadline is a tenth of the work of a round plus three times the usual time in the network. It is
 short if messages are quick, and always long enough for them. Time that a neighbour spends on longer work does not count
 as network time. Otherwise the deadline would adapt to slow neighbours."""
-PATIENT_NETWORK_WEIGHT = 3.0 / PATIENT_FACTOR
 MAX_START_SKEW_S = 0.02
 """Longest time between the starts of the first round on two ranks."""
 
 
-def message_deadline(setting: float | None, is_patient: bool) -> Deadline:
+def message_deadline(setting: float | None) -> Deadline:
     """Return the deadline for the messages of gossip."""
-    if is_patient:
-        return Deadline(setting, PATIENT_FACTOR, PATIENT_FIRST_S, PATIENT_LEAST_S)
     return Deadline(setting, MESSAGE_DEADLINE, FIRST_GOSSIP_S)
 
 
@@ -72,16 +67,16 @@ class WaitPolicy:
         Number of times that a neighbour became a suspect.
     """
 
+    _network_weight = NETWORK_WEIGHT
+
     def __init__(
         self, neighbors: Sequence[Neighbor], deadline: Deadline, now: float, grace: Grace | None = None
     ) -> None:
         self._neighbors = neighbors
         self._deadline = deadline
         self.grace = grace
-        self._is_patient = deadline.learns and deadline.least_s > 0.0
-        self._network_weight = PATIENT_NETWORK_WEIGHT if self._is_patient else NETWORK_WEIGHT
         self._work_began_s = now
-        self._work_s = self._longest_work_s = self._grace_s = 0.0
+        self._work_s = self._grace_s = 0.0
         self._round = 0
         self._wait_began_s = self._until = now
         self._paused_from = math.inf  # a rank that still waits at this time has not run meanwhile
@@ -113,15 +108,7 @@ class WaitPolicy:
         self._round, self._wait_began_s, self._prompt_s = round_, now, None
         self._trusted = [neighbor.receive for neighbor in self._neighbors if not neighbor.detector.suspect]
         self._missing = self._trusted
-        wait_s = self._deadline.seconds
-        if self._is_patient:
-            # The work of a round differs between the ranks. A neighbour may need as long as most once did.
-            works_s = sorted([self._work_s, *(neighbor.receive.work_s for neighbor in self._neighbors)])
-            self._longest_work_s = max(self._longest_work_s, works_s[(len(works_s) - 1) // 2])
-            wait_s = max(wait_s, self._deadline.after(max(self._longest_work_s, self._work_s)))
-        elif self._deadline.guesses:
-            # A neighbour that takes more than twice as long is slow. Waiting for it would delay the first rounds.
-            wait_s = min(wait_s, max(self._work_s, MAX_START_SKEW_S))
+        wait_s = self._longest_wait_s()
         if self.grace is not None:
             self.grace.begin(round_, self._work_s, [neighbor.receive for neighbor in self._neighbors])
         self._until = now + wait_s
@@ -129,19 +116,26 @@ class WaitPolicy:
         self._has_looked_again = False
         return self._until
 
+    def _longest_wait_s(self) -> float:
+        if self._deadline.guesses:
+            # A neighbour that takes more than twice as long is slow. Waiting for it would delay the first rounds.
+            return min(self._deadline.seconds, max(self._work_s, MAX_START_SKEW_S))
+        return self._deadline.seconds
+
+    def _prompt_work_s(self) -> float | None:
+        """Return the work from which the deadline follows once half of the neighbours have sent; None if it stays."""
+        return self._work_s if self._deadline.guesses else None
+
     def until(self, now: float) -> float:
         """Return the end of the wait. In the first round it becomes earlier when half of the neighbours have sent.
 
         The other neighbours then get the time that the automatic deadline would be after this round. A slow neighbour
-        must not delay the first rounds, as some methods need few rounds. A patient method does this in every round.
+        must not delay the first rounds, as some methods need few rounds.
         """
-        is_early = self._deadline.guesses or self._is_patient
-        if self._prompt_s is None and is_early and 0 < 2 * len(self._missing) <= len(self._trusted):
+        has_half = self._prompt_s is None and 0 < 2 * len(self._missing) <= len(self._trusted)
+        if has_half and (work_s := self._prompt_work_s()) is not None:
             self._prompt_s = self._network_s(now)
-            learned_s = self._deadline.after(
-                max(self._work_s, self._longest_work_s) + self._network_weight * self._prompt_s
-            )
-            self._until = min(self._until, now + learned_s)
+            self._until = min(self._until, now + self._deadline.after(work_s + self._network_weight * self._prompt_s))
         return self._until + self._grace_s
 
     def looks_again(self, now: float) -> bool:

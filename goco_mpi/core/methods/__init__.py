@@ -11,14 +11,13 @@ of all installed packages.
 import functools
 import importlib
 import pkgutil
-from typing import Any
 
-from goco_mpi.core.methods.base import Encoding, Gradient, Method, State, WorkerContext
+from goco_mpi.core.methods.base import Algorithm, Encoding, Gradient, Method, State, WorkerContext
 from goco_mpi.errors import InputError, check_one_of
 
 SHARED = ("adaptive_weights", "averaged", "base", "master", "options", "preconditioned")
 """The files of this folder that are no methods."""
-ELSEWHERE = {"goco_exact": "goco_mpi.core.exact_goco.method"}
+ELSEWHERE = {"goco_exact": "goco_mpi.core.exact_goco.method", "lbfgs": "goco_mpi.core.exact_solver"}
 """The modules of the values of ``method.kind`` that have their own interface in place of `Method`."""
 
 
@@ -40,7 +39,7 @@ def is_outside_method(kind: object) -> bool:
     return isinstance(kind, str) and ":" in kind
 
 
-def method_class(kind: str) -> type[Method[Any]]:
+def method_class(kind: str) -> type[Algorithm]:
     """Return the class of a method by its name, or of one outside the package by ``module:CLASS``.
 
     The method ``push_sum`` is the class ``PushSum`` in the file ``push_sum.py``.
@@ -62,13 +61,13 @@ def method_class(kind: str) -> type[Method[Any]]:
         check_one_of("method.kind", kind, (*method_kinds(), "module:CLASS"))
         place, name = ELSEWHERE.get(kind, f"{__name__}.{kind}"), class_name(kind)
     try:
-        found = getattr(importlib.import_module(place), name)
+        found: type[Algorithm] = getattr(importlib.import_module(place), name)
     except Exception as error:  # a module of others may raise anything
         raise InputError(
             f"method.kind = {kind!r} cannot be imported: {error!r}. Name it as module:CLASS, and have the module "
             "installed, or its directory in PYTHONPATH, on all ranks."
         ) from None
-    if not (isinstance(found, type) and issubclass(found, Method)) or (separator and found.exchange != "gossip"):
+    if separator and not (isinstance(found, type) and issubclass(found, Method) and found.exchange == "gossip"):
         raise InputError(
             f"method.kind = {kind!r} must be a class derived from goco_mpi.core.methods.Method, with "
             f"exchange = 'gossip'. Got {found!r}."
@@ -88,6 +87,7 @@ def class_name(kind: str) -> str:
 
 
 __all__ = [
+    "Algorithm",
     "Encoding",
     "Gradient",
     "Method",

@@ -1,11 +1,10 @@
-"""The base classes of all methods: `Method`, and `Wrapper` for those that change another method."""
+"""The base class `Method`, its arguments, and `Wrapper` for methods that change another one."""
 
 import functools
-import math
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar, Literal, override
+from typing import Any, ClassVar, Literal, override
 
 import numpy as np
 from numpy.typing import NDArray
@@ -18,10 +17,6 @@ from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.topology import Topology
 from goco_mpi.linear.problem import CustomProblem, Problem
 from goco_mpi.pieces.piece_holders import PieceHolders
-from goco_mpi.pieces.sums import Computation
-
-if TYPE_CHECKING:
-    from goco_mpi.core.exact_goco.grid import Grid
 
 
 @dataclass
@@ -60,11 +55,9 @@ class WorkerContext:
     seed : int
         The experiment's seed.
     holders : PieceHolders, optional
-        The holders of all shards, for methods with ``exchange = 'standby'``.
+        The holders of all shards in an exact sum.
     problem : Problem, optional
         In a simulation: the problem with the pieces of all workers.
-    grid : Grid, optional
-        The groups and hops of exact GOCO.
     """
 
     worker: int
@@ -79,7 +72,6 @@ class WorkerContext:
     seed: int = 0
     holders: PieceHolders | None = None
     problem: Problem | None = None
-    grid: "Grid | None" = None
 
     @functools.cached_property
     def terms(self) -> Problem | CustomProblem:
@@ -100,32 +92,6 @@ class Encoding:
     weights: Array
 
 
-class Task(ABC):
-    """The work of a round on some of a worker's shards, in place of a coded gradient. It has its result at the end.
-
-    Attributes
-    ----------
-    work : float
-        At the end: its duration relative to a gradient on the same shards.
-    """
-
-    work = 1.0
-
-    @property
-    @abstractmethod
-    def shards(self) -> list[int]:
-        """The shards, as positions among those that the worker holds."""
-
-    @property
-    @abstractmethod
-    def is_obsolete(self) -> bool:
-        """Whether the messages since its beginning have made the result needless."""
-
-    @abstractmethod
-    def blocks(self) -> Iterator[None]:
-        """Compute the result without a change of the worker's state, and yield after every block of work."""
-
-
 @dataclass(frozen=True, eq=False)
 class Gradient:
     """A coded gradient, and the parameters at which it was computed.
@@ -135,21 +101,15 @@ class Gradient:
     vector, params : ndarray of shape (n_params,)
     part : float
         Fraction of the worker's shards that are included.
-    task : Task or None
-        The finished work that takes the place of the vector.
     """
 
     vector: Array
     params: Array
     part: float = 1.0
-    task: Task | None = None
 
 
-class Method[S: State](ABC):
-    """A method: what a worker sends in a round, and what it does with the messages that it receives.
-
-    Methods are pure functions of the states that they are given. ``method.kind`` finds the class by its name, see
-    `goco_mpi.core.methods.method_class`.
+class Algorithm(ABC):
+    """The class that a value of ``method.kind`` names: a `Method`, exact GOCO, or the solver of exact sums.
 
     Attributes
     ----------
@@ -160,16 +120,12 @@ class Method[S: State](ABC):
     exact : bool
         Whether gradients are encoded with an exact gradient code (`goco_mpi.core.codes`). It says nothing about the
         result: see ``reaches_optimum``.
-    exchange : {'gossip', 'allreduce', 'central', 'standby'}
+    exchange : {'gossip', 'allreduce', 'central', 'models', 'standby'}
+        It selects the rules of an experiment, its layout and its engine. A method of your own has ``gossip``.
         ``gossip``: messages between neighbours in the graph, some of which may be late.
         ``allreduce``: the mean over all workers, which waits for all.
         ``central``: messages between worker 0 and the others (`goco_mpi.core.methods.master`).
-        ``standby``: exact sums over all shards, without waiting for late workers. Only ``lbfgs`` has them.
-    has_standby_holders : bool
-        Whether each shard has an owner, and its other holders compute it only if the owner is late. The method then
-        places the shards itself, and all workers end with the parameters of one of them.
-    is_patient : bool
-        Whether a missing message costs much of a round's progress, so that the learned deadline for messages is longer.
+        ``models``: the hops of exact GOCO. ``standby``: the exact sums of ``lbfgs``.
     remembers : bool
         Whether the method itself uses a worker's previous gradient where the new one is late. Encoding weights then do
         not make up for late gradients.
@@ -199,9 +155,7 @@ class Method[S: State](ABC):
     options: ClassVar[type[MethodOptions]] = GossipOptions
     coded: ClassVar[bool] = True
     exact: ClassVar[bool] = False
-    exchange: ClassVar[Literal["gossip", "allreduce", "central", "standby"]] = "gossip"
-    has_standby_holders: ClassVar[bool] = False
-    is_patient: ClassVar[bool] = False
+    exchange: ClassVar[Literal["gossip", "allreduce", "central", "models", "standby"]] = "gossip"
     remembers: ClassVar[bool] = False
     steps: ClassVar[bool] = True
     steps_along_gradient: ClassVar[bool] = True
@@ -212,22 +166,30 @@ class Method[S: State](ABC):
     survives: bool = True
     restarts: bool = False
 
-    @classmethod
-    def from_options(cls, options: Any, topology: Topology, seed: int) -> Method[Any]:
-        """Return the method with these options, an object of the class `options`."""
-        return cls()
-
     def message_size(self, n_params: int) -> int:
         """Return the numbers in a message. By default it is one vector."""
         return n_params
 
-    def message_size_in(self, context: WorkerContext) -> int:
-        """Return the numbers in a message for the objective of a worker."""
-        return self.message_size(context.local.n_params)
+    @abstractmethod
+    def start(self, params: Array, context: WorkerContext) -> Any:
+        """Return a worker's first state."""
 
-    def hops(self, context: WorkerContext) -> list[list[int]]:
-        """Return the neighbours of each hop of a round, by their positions. `relay` writes for the later hops."""
-        return [list(range(len(context.neighbors)))]
+    def resumed(self, state: Any, context: WorkerContext) -> Any:
+        """Return the state with which a checkpoint's state continues."""
+        return state
+
+
+class Method[S: State](Algorithm):
+    """A method: what a worker sends in a round, and what it does with the messages that it receives.
+
+    Methods are pure functions of the states that they are given. `Algorithm` lists the attributes that they can set.
+    ``method.kind`` finds the class by its name, see `goco_mpi.core.methods.method_class`.
+    """
+
+    @classmethod
+    def from_options(cls, options: Any, topology: Topology, seed: int) -> Method[Any]:
+        """Return the method with these options, an object of the class ``options``."""
+        return cls()
 
     @abstractmethod
     def start(self, params: Array, context: WorkerContext) -> S:
@@ -241,29 +203,9 @@ class Method[S: State](ABC):
         """Return the encoding weights for the next gradient; None: those of the worker's local objective."""
         return None
 
-    def task(self, state: S, shards: Sequence[int] | None = None) -> Task | None:
-        """Return the work that takes the place of the next gradient. A replay names its ``shards``."""
-        return None
-
-    def has_news(self, state: S, inbox: Sequence[Received]) -> bool:
-        """Return whether a round without a gradient is worth beginning, given the newest messages of all neighbours."""
-        return True
-
-    def relay(self, state: S, inbox: Sequence[Received], hop: int, out: Array) -> None:
-        """Take in the messages of the hop before, and write the message of this one."""
-        raise NotImplementedError
-
     def result(self, state: S) -> Array:
         """Return the parameters that the worker would end with."""
         return state.params
-
-    def merit(self, state: S) -> tuple[bool, float]:
-        """Return a key that is largest for the best worker: whether it has ended, and minus its estimate of F - F*."""
-        return self.end_reason(state) is not None, -math.inf
-
-    def path(self, state: S) -> dict[str, Any] | None:
-        """Return the scores of the penalties so far, if the method chooses one; see `goco_mpi.linear.paths.plan`."""
-        return None
 
     def counts(self, state: S) -> dict[str, int]:
         """Return what the method counts itself, by column of ``ranks.csv``."""
@@ -279,45 +221,6 @@ class Method[S: State](ABC):
         alive : ndarray of shape (n_workers,), bool
         """
         return
-
-    def computation(self, state: S) -> Computation[Any] | None:
-        """Return the algorithm whose sums are the rounds. Runs call neither this, nor `term` and `work`."""
-        return None
-
-    def term(self, state: S, context: WorkerContext, shard: int) -> Array:
-        """Return what a shard adds to the sum of this round."""
-        raise NotImplementedError
-
-    def work(self, state: S, context: WorkerContext) -> float:
-        """Return how long the terms of this round take, relative to a gradient on all rows."""
-        return 1.0
-
-    def end_reason(self, state: S) -> str | None:
-        """Return why more rounds would not improve the parameters: ``tolerance`` or ``no_progress``; None if they may.
-
-        The first worker that finds a reason ends the run.
-        """
-        return None
-
-    def warning(self, state: S) -> str | None:
-        """Return a doubt about the final parameters, with its cause."""
-        return None
-
-    def resumed(self, state: S, context: WorkerContext) -> S:
-        """Return the state with which a checkpoint's state continues."""
-        return state
-
-    def repeated_rounds(self, state: S) -> int:
-        """Return how many of its last rounds a run repeats that resumes from a checkpoint's state."""
-        return 0
-
-    def loss(self, state: S) -> float | None:
-        """Return F at the parameters if the method knows it."""
-        return None
-
-    def estimated_loss(self, state: S) -> float | None:
-        """Return the `loss`, or an estimate of it that costs no pass over the rows."""
-        return self.loss(state)
 
     @abstractmethod
     def send(self, state: S, gradient: Gradient | None, step_size: float, round_: int, out: Array) -> None:
@@ -345,8 +248,7 @@ class Method[S: State](ABC):
         own : ndarray of shape (message_size,)
             The worker's own message.
         inbox : sequence of Received
-            The newest message of each neighbour. With ``exchange = 'allreduce'`` only the mean over all workers. With
-            several `hops`, only the neighbours of the last one.
+            The newest message of each neighbour. With ``exchange = 'allreduce'`` only the mean over all workers.
         mixing : Mixing
         step_size : float
         """
@@ -391,23 +293,15 @@ class Wrapper[S: State](Method[S]):
     def result(self, state: S) -> Array:
         return self._inner.result(self._inner_state(state))
 
-    @override
-    def end_reason(self, state: S) -> str | None:
-        return self._inner.end_reason(self._inner_state(state))
 
-    @override
-    def warning(self, state: S) -> str | None:
-        return self._inner.warning(self._inner_state(state))
-
-
-def unwrapped(method: Method[Any]) -> Method[Any]:
+def unwrapped(method: Algorithm) -> Algorithm:
     """Return the method inside all wrappers."""
     return unwrapped(method._inner) if isinstance(method, Wrapper) else method
 
 
-def skips_shards(method: Method[Any]) -> bool:
+def skips_shards(method: Algorithm) -> bool:
     """Return whether a method may take steps that lack some shards."""
-    return method.exchange in ("gossip", "central") and not (method.exact or method.has_standby_holders)
+    return method.exchange in ("gossip", "central") and not method.exact
 
 
 def __getattr__(name: str) -> Any:

@@ -58,6 +58,7 @@ class MasterMethod(Method[MasterState]):
     """
 
     exchange = "central"
+    survives = False
     solver: ClassVar[Allreduce[Any]]
 
     def message_size(self, n_params: int) -> int:

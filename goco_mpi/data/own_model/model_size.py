@@ -36,11 +36,7 @@ class ModelSize:
     def of(cls, layout: Layout, n_params: int, keeps_history: bool = True) -> ModelSize:
         """Return the needs of a model with so many parameters. A simulation keeps no parameters for its history."""
         config, message = layout.config, 8 * layout.method.message_size(n_params)
-        n_neighbors = n_sent = float(layout.graph.degrees.max())
-        if layout.method.exchange == "allreduce":
-            n_neighbors = n_sent = float(layout.n_workers > 1)
-        elif (schedule := layout.topology.changing) is not None:
-            n_sent = schedule.n_messages(len(schedule.rounds)) / len(schedule.rounds) / layout.n_workers
+        n_neighbors, n_sent = layout.messages_of_rank()
         n_vectors = OWN_VECTORS
         if keeps_history:
             n_vectors += min(2 + config.rounds // config.record.every, n_snapshots(8 * n_params))

@@ -13,8 +13,8 @@ from functools import partial
 from typing import Any, override
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.core.exact_solver import RoundState, resume
 from goco_mpi.core.methods import WorkerContext
-from goco_mpi.core.methods.lbfgs import RoundState, resume
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.exact_sums.rules.computations import Actions, Computations
 from goco_mpi.linear.solvers.solver_run import SolverRun
@@ -44,7 +44,7 @@ class SumRounds(Rounds):
         The slices of the parameters are joined in the rounds that are multiples of these. The same on all ranks.
     """
 
-    has_one_result = has_exact_sums = True
+    has_one_result = True
 
     def __init__(
         self,

@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from goco_mpi.config.compatibility import follows_hosts, with_hosts, with_ranks, with_rates
-from goco_mpi.config.default_copies import chooses_copies, default_copies
+from goco_mpi.config.default_copies import default_copies
+from goco_mpi.config.families import family_of
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.schema import RunConfig, replace
 from goco_mpi.data.decisions import Decisions, decide, needs_rows, with_plain_decisions
@@ -75,7 +76,7 @@ def _with_copies(config: RunConfig, n_ranks: int, memory: int, recorded: int | N
 
     A resumed run on as many ranks keeps its copies, even if this job has other nodes or another amount of memory.
     """
-    if not chooses_copies(config, n_ranks):
+    if not family_of(config.method.kind).chooses_copies(config, n_ranks):
         return config
     if recorded:
         copies = min(recorded, n_ranks)

@@ -3,56 +3,60 @@
 import math
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, override
 
-from goco_mpi.compute.vectors import Array
-from goco_mpi.core.gradient_work import GradientWork
-from goco_mpi.core.methods import Encoding
-from goco_mpi.core.methods.base import Task
-from goco_mpi.core.rounds import RankRounds
+from goco_mpi.core.gradient_work import Delay, GradientWork
+from goco_mpi.core.local_objective import LocalObjective
+from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.presence import LOOK_S, attend
 from goco_mpi.mpi.stop.interruption import interruptible
 from goco_mpi.protocol.actions import Compute, Wait
 from goco_mpi.protocol.membership.limits import Phase
 from goco_mpi.protocol.membership.verdicts import Needs
+from goco_mpi.protocol.observed_rounds import Rounds
 
 if TYPE_CHECKING:
+    from goco_mpi.core.minibatches import Batch
     from goco_mpi.mpi.progress_thread import ProgressThread
+
 SLEEP_S = 5e-4
 """Longest sleep between two checks for messages."""
 
 
+class Sleep(Delay):
+    """Sleeps until the work of a round has lasted as long as the straggler model says."""
+
+    def __init__(self, stragglers: StragglerModel, rank: int) -> None:
+        self._stragglers, self._rank = stragglers, rank
+        self._began_s = self._duration_s = 0.0
+
+    @override
+    def begin(self, round_: int) -> None:
+        self._began_s, self._duration_s = time.perf_counter(), self._stragglers.duration_s(self._rank, round_)
+
+    @override
+    def fill(self, part: float) -> Iterator[None]:
+        while (left_s := self._began_s + self._duration_s * part - time.perf_counter()) > 0.0:
+            time.sleep(min(SLEEP_S, left_s))
+            yield
+
+
 class TimedGradientWork(GradientWork):
-    """Gradient work that sleeps until a gradient has lasted as long as the straggler model says."""
+    """Gradient work in real time. A large block is a call of the user's code, which a signal may interrupt."""
 
-    _began_s = 0.0
-    _duration_s = 0.0
-
-    def start(
-        self, params: Array, round_: int, step: int, encoding: Encoding | None = None, task: Task | None = None
+    def __init__(
+        self, rank: int, local: LocalObjective, stragglers: StragglerModel, late: str, batch: Batch | None = None
     ) -> None:
-        """Begin the gradient at ``params``, and start its clock; see `GradientWork.start`."""
-        self._began_s = time.perf_counter()
-        self._duration_s = self.duration_s(round_)
-        super().start(params, round_, step, encoding, task)
+        super().__init__(rank, local, stragglers, late, batch)
+        self.delay = Sleep(stragglers, rank)
 
+    @override
     def compute_block(self) -> bool:
-        """See `GradientWork`. A large block is a call of the user's code."""
         if self._local.has_small_blocks:
             return super().compute_block()
         with interruptible():
             return super().compute_block()
-
-    def _fill_time(self, part: float) -> Iterator[None]:
-        return _sleep_until(self._began_s + self._duration_s * part)
-
-
-def _sleep_until(end: float) -> Iterator[None]:
-    """Sleep in short pieces, with a yield after each."""
-    while (left_s := end - time.perf_counter()) > 0.0:
-        time.sleep(min(SLEEP_S, left_s))
-        yield
 
 
 class Transport(Protocol):
@@ -73,7 +77,7 @@ def _raise(error: Exception) -> None:
 
 
 def drive(
-    rank: RankRounds,
+    rank: Rounds,
     transport: Transport,
     progress_thread: ProgressThread | None = None,
     members: Members | None = None,
@@ -84,7 +88,7 @@ def drive(
 
     Parameters
     ----------
-    rank : RankRounds
+    rank : Rounds
     transport : Transport
         The transport of the rank's exchange.
     progress_thread : ProgressThread, optional
@@ -96,7 +100,6 @@ def drive(
     survive : callable (error) -> None
         Called with the error of a gradient. If it returns, it must have stopped the run.
     """
-    compute_block = rank.worker.gradients.compute_block
     waiting = None if members is None else members.waiting(Phase.ROUND)
     for action in rank.run():
         attend()
@@ -111,7 +114,7 @@ def drive(
                 waiting.check(needs)
         elif isinstance(action, Compute):
             try:
-                in_progress = compute_block() if progress_thread is None else progress_thread.run(compute_block)
+                in_progress = action.block() if progress_thread is None else progress_thread.run(action.block)
             except Exception as error:
                 survive(error)
                 in_progress = True  # a rank that has stopped drops its unfinished gradient

@@ -1,79 +1,100 @@
-"""Connect a rank to its neighbours for gossip, or to the master."""
+"""Connect a rank to its neighbours: the graph communicator, and a transport on it for the rules of the exchange."""
 
+import contextlib
 import time
-from statistics import median_low
-
-import numpy as np
-from numpy.typing import NDArray
+from collections.abc import Callable, Iterator
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.exchange.gossip_exchange import GossipExchange, GossipOptions
 from goco_mpi.core.exchange.grace import Unevenness
-from goco_mpi.core.exchange.master_exchange import MasterExchange
 from goco_mpi.core.exchange.wait_policy import message_deadline
 from goco_mpi.core.latest_values import LatestValues
-from goco_mpi.core.methods import WorkerContext
-from goco_mpi.core.methods.options import GRADIENT_DEADLINE
+from goco_mpi.errors import GocoError
+from goco_mpi.mpi.membership.presence import answers
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
-from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.run.gossip.gossip_transport import FaultTolerantTransport, GossipTransport
-from goco_mpi.run.gossip.graph_communicator import peers_of, survives_failures
+
+
+@contextlib.contextmanager
+def graph_communicator(session: Session, layout: Layout) -> Iterator[MPI.Intracomm]:
+    """Yield the communicator of gossip or of a master. Collective, so a run calls it before any rank can be late.
+
+    The vectors, the checks of the tolerance and the sums of the preconditioner share it, each with its own tags. It is
+    not freed if messages may still be on their way: after the loss of a rank, or an error of only some ranks.
+    """
+    plain, peers = session.comm.plain, list(layout.topology.neighbors(session.rank))
+    with session.comm.blocking():
+        if _survives_failures(session, layout):  # Open MPI warns that its graph communicators are not tested for that
+            graph = plain.Dup()
+        else:
+            graph = plain.Create_dist_graph_adjacent(peers, peers, reorder=False)
+        graph.Set_name("goco_mpi.graph")
+
+    def free() -> None:
+        if not session.members.missing.ranks:
+            with answers.turn(False):
+                graph.Free()
+
+    try:
+        yield graph
+    except GocoError as error:
+        if error.agreed:
+            free()
+        raise
+    free()
 
 
 def connect_gossip(
     session: Session,
     layout: Layout,
-    context: WorkerContext,
     graph: MPI.Intracomm,
+    message_size: int,
     uneven: Unevenness,
-    with_loss: bool = False,
+    losses: LatestValues | None = None,
 ) -> tuple[GossipExchange, GossipTransport]:
-    """Return the exchange with the neighbours or the master, with its transport. It waits for no rank."""
-    config, kind = layout.config, layout.method.exchange
-    message_size = layout.method.message_size_in(context)
-    exchange: GossipExchange
-    losses = LatestValues(session.size) if with_loss else None
-    n_values = 0 if losses is None else losses.entries.size
-    fault_tolerant = survives_failures(session, layout)
-    open_transport = FaultTolerantTransport if fault_tolerant else GossipTransport
+    """Return the exchange with the neighbours, and its transport. It waits for no rank."""
+    method, has_schedule = layout.method, layout.topology.changing is not None
+    # No failure detector watches a neighbour that only receives in a round of a schedule.
     transport = open_transport(
-        graph,
-        peers_of(session, layout),
-        n_values + message_size,
-        n_values,
-        session.poll_s,
-        (lambda source, round_: layout.stragglers.arrives(source, session.rank, round_))
-        if layout.stragglers.lossy and kind == "gossip"
-        else None,
-        # Any rank may be frozen, and no failure detector watches a worker, or a neighbour that only receives.
-        acknowledged=kind == "central" or layout.topology.changing is not None,
+        session, layout, graph, message_size, losses, arrives=scripted_loss(session, layout), acknowledged=has_schedule
     )
-    if kind == "central":
-        factor = GRADIENT_DEADLINE * max(uneven.loads) / median_low(filter(None, uneven.loads))
-        exchange = MasterExchange(
-            session.rank,
-            transport.neighbors,
-            message_size,
-            _all if layout.code is None or config.method.late_gradients == "wait" else layout.code.decodable,
-            Deadline(config.method.gradient_deadline_s, factor, least_s=uneven.pause_s),
-            losses,
-            time.perf_counter,
-        )
-    else:
-        options = GossipOptions(
-            message_deadline(config.method.message_deadline_s, layout.method.is_patient),
-            losses,
-            layout.topology.diameter if layout.method.in_step else None,
-            restarts=fault_tolerant and layout.method.restarts,
-            hops=layout.method.hops(context),
-            uneven=None if layout.method.is_patient else uneven,
-            timetable=layout.mixing(session.rank).timetable,
-        )
-        exchange = GossipExchange(session.rank, transport.neighbors, message_size, options, time.perf_counter)
+    options = GossipOptions(
+        deadline=message_deadline(layout.config.method.message_deadline_s),
+        loss_values=losses,
+        stop_within=layout.topology.diameter if method.in_step else None,
+        restarts=_survives_failures(session, layout) and method.restarts,
+        uneven=uneven,
+        timetable=layout.mixing(session.rank).timetable,
+    )
+    exchange = GossipExchange(session.rank, transport.neighbors, message_size, options, time.perf_counter)
     transport.attach(exchange)
     return exchange, transport
 
 
-def _all(finished: NDArray[np.bool_]) -> bool:
-    return bool(finished.all())
+def open_transport(
+    session: Session,
+    layout: Layout,
+    graph: MPI.Intracomm,
+    message_size: int,
+    losses: LatestValues | None,
+    *,
+    arrives: Callable[[int, int], bool] | None = None,
+    acknowledged: bool = False,
+) -> GossipTransport:
+    """Return a transport to the neighbours, which still needs its exchange. The options are `GossipTransport`'s."""
+    n_values = 0 if losses is None else losses.entries.size
+    transport = FaultTolerantTransport if _survives_failures(session, layout) else GossipTransport
+    peers = layout.topology.neighbors(session.rank)
+    return transport(graph, peers, n_values + message_size, n_values, session.poll_s, arrives, acknowledged)
+
+
+def scripted_loss(session: Session, layout: Layout) -> Callable[[int, int], bool] | None:
+    """Return whether the message of a source and a round arrives; None if ``[inject]`` loses none."""
+    if not layout.stragglers.lossy:
+        return None
+    return lambda source, round_: layout.stragglers.arrives(source, session.rank, round_)
+
+
+def _survives_failures(session: Session, layout: Layout) -> bool:
+    return bool(session.fault_tolerant and layout.method.survives)

@@ -1,4 +1,4 @@
-"""A run of GOCO, from its set-up to its result. The baselines with an allreduce or a master take the same steps."""
+"""A run of GOCO, from its set-up to its result. Exact GOCO and the baselines change some of these steps."""
 
 import contextlib
 import math
@@ -7,34 +7,30 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast, override
+from typing import TYPE_CHECKING, Any, ClassVar, cast, override
 
-from goco_mpi.config.layout import (
-    Layout,
-    batch,
-    ends_in_two_sums,
-    gossip_tolerance,
-    needs_curvature,
-    staged,
-    step_schedule,
-)
+from goco_mpi.config.families import family_of
+from goco_mpi.config.layout import Layout, batch, ends_in_two_sums, gossip_tolerance
+from goco_mpi.config.learning_rates import needs_curvature, staged, step_schedule
 from goco_mpi.core.exchange.grace import Unevenness
 from goco_mpi.core.exchange.vector_exchange import VectorExchange
+from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.methods import State, WorkerContext
-from goco_mpi.core.methods.master import MASTER
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.minibatches import n_rows
 from goco_mpi.core.received_weights import Given
 from goco_mpi.core.rounds import RankRounds, Worker
 from goco_mpi.core.step_size import StepSchedule
+from goco_mpi.core.vector_rounds import VectorRounds
 from goco_mpi.errors import InputError
 from goco_mpi.linear.refit import Tested
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment
 from goco_mpi.mpi.membership.presence import answers
 from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import thread_advice
+from goco_mpi.mpi.start import MPI, thread_advice
+from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.protocol.deadline import INTERRUPT_S, TIME_SLICES_S, Deadline
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.checkpoint_files import CompleteCheckpoint
@@ -54,12 +50,13 @@ from goco_mpi.run.finish import (
     with_verdict,
 )
 from goco_mpi.run.gossip.driver import TimedGradientWork, Transport, drive
-from goco_mpi.run.gossip.gossip_connection import connect_gossip
+from goco_mpi.run.gossip.gossip_connection import connect_gossip, graph_communicator
 from goco_mpi.run.gossip.gossip_failures import GossipFailureHandler
 from goco_mpi.run.gossip.held_out_score import tested, with_test_score
-from goco_mpi.run.gossip.loss_measures import first_curvature, gradient_dissimilarity
+from goco_mpi.run.gossip.loss_measures import gradient_dissimilarity, largest_curvature
 from goco_mpi.run.gossip.vector_checkpoints import VectorCheckpoints
 from goco_mpi.run.loading import spare_in_gossip
+from goco_mpi.run.rank_failures import RankFailureHandler
 from goco_mpi.run.setup import Control, RankInput
 
 if TYPE_CHECKING:
@@ -69,29 +66,38 @@ if TYPE_CHECKING:
 
 
 class GossipEngine(Engine):
-    """Each rank has its own parameters, and the result is their mean. See `Engine`.
+    """Each rank has its own parameters, and the result is their mean.
 
     Attributes
     ----------
     transport : Transport
     """
 
-    rank: RankRounds
+    rank: VectorRounds
     transport: Transport
-    checkpoint_writer, failure_handler = VectorCheckpoints, GossipFailureHandler
+    checkpoint_writer = VectorCheckpoints
+    failure_handler: ClassVar[type[RankFailureHandler]] = GossipFailureHandler
 
     # --- the set-up ---
 
+    @staticmethod
+    @override
+    def graph(session: Session, layout: Layout) -> contextlib.AbstractContextManager[MPI.Intracomm]:
+        return graph_communicator(session, layout)
+
     def __init__(self, session: Session, problem: RankInput, control: Control) -> None:
         self._tolerance_check: ToleranceCheck | None = None
-        self._dissimilarity: float | None = None
         self._requests = control.requests
         self._has_all_shards = spare_in_gossip(problem.layout)
-        layout, local, on_time = problem.layout, problem.local, problem.loading.readers or session
-        is_plain = layout.grid is None and not layout.config.method.preconditioned  # the others save this pass
-        if is_plain and isinstance(local, RowObjective):
-            self._dissimilarity = gradient_dissimilarity(on_time, local, layout.placement.n_shards)
+        self._dissimilarity = self._measure_shards(problem, problem.loading.readers or session)
         super().__init__(session, problem, control)
+
+    def _measure_shards(self, problem: RankInput, on_time: Ranks) -> float | None:
+        """Return how much the gradients of the shards differ; None if the run saves this pass. Collective."""
+        layout, local = problem.layout, problem.local
+        if layout.config.method.preconditioned or not isinstance(local, RowObjective):
+            return None
+        return gradient_dissimilarity(on_time, local, layout.placement.n_shards)
 
     def _check_options(self) -> None:
         if self.config.method.preconditioned and not isinstance(self.problem.local, RowObjective):
@@ -111,8 +117,11 @@ class GossipEngine(Engine):
     def _step_schedule(self, stored: dict[str, Any]) -> StepSchedule:
         if stored or not needs_curvature(self.config):
             return super()._step_schedule(stored)
-        curvature = first_curvature(self.session, self.problem)
+        curvature = self._first_curvature()
         return self.session.on_all_ranks(lambda: step_schedule(self.config, curvature))
+
+    def _first_curvature(self) -> float:
+        return largest_curvature(self.session, self.problem)
 
     def _read_checkpoint(
         self, point: ResumePoint, context: WorkerContext, like: State
@@ -122,23 +131,14 @@ class GossipEngine(Engine):
         return read_vectors(self.session, self.on_time, point, self.layout, context, like)
 
     def _recorders(self) -> tuple[Snapshots, EventRecorder]:
-        counts_shards = self.config.method.late_gradients == "partial" or self.layout.grid is not None
+        counts_shards = self.config.method.late_gradients == "partial"
         degree, n_shards = len(self.layout.graph.neighbors(self.session.rank)), self.problem.local.n_shards
         return Snapshots(self.config.record.every), EventRecorder(degree, n_shards if counts_shards else 0)
 
-    def _connect(self, context: WorkerContext, state: State, observers: list[Observer]) -> RankRounds:
-        session, layout, config, method = self.session, self.layout, self.config, self.layout.method
-        exchange: VectorExchange
-        graph = self.problem.graph
-        if method.exchange == "allreduce":
-            from goco_mpi.run.gossip.allreduce_transport import AllreduceTransport
-
-            self.transport = AllreduceTransport(session.comm.plain, method.message_size_in(context), session.poll_s)
-            exchange = self.transport.exchange
-        else:
-            skips_short_pauses = not session.share_cores
-            uneven = Unevenness(self.loads, _pause_s(session, layout), skips_short_pauses)
-            exchange, self.transport = connect_gossip(session, layout, context, graph, uneven, self.needs.loss)
+    def _connect(self, context: WorkerContext, state: Any, observers: list[Observer]) -> VectorRounds:
+        session, layout, config, graph = self.session, self.layout, self.config, self.problem.graph
+        exchange, self.transport = self._open_exchange(layout.message_size(context))
+        self._method = layout.method
         if (tolerance := gossip_tolerance(config)) is not None:
             from goco_mpi.run.gossip.tolerance_check import ToleranceCheck
 
@@ -148,14 +148,40 @@ class GossipEngine(Engine):
             from goco_mpi.run.gossip.preconditioner_set_up import PreconditionerSetUp
 
             sums = PreconditionerSetUp(session, graph, layout, self.on_time.late, self.transport, self._requests)
-            self.transport, method, self.step_size = sums, sums.method, sums.step_size
+            self.transport, self._method, self.step_size = sums, sums.method, sums.step_size
             observers.append(sums)
-        late_gradients = config.method.late_gradients
-        gradients = TimedGradientWork(session.rank, context.local, layout.stragglers, late_gradients, batch(config))
-        deadline = _gradient_deadline(session, layout)
-        step_size = staged(config, self.step_size)
-        worker = Worker(method, context, layout.mixing(session.rank), gradients, step_size, deadline)
+        late = config.method.late_gradients
+        worker = Worker(
+            method=self._method,
+            context=context,
+            mixing=layout.mixing(session.rank),
+            gradients=TimedGradientWork(session.rank, context.local, layout.stragglers, late, batch(config)),
+            step_size=staged(config, self.step_size),
+            deadline=Deadline(self._gradient_deadline_s(), GRADIENT_DEADLINE, least_s=self._pause_s()),
+        )
         return RankRounds(worker, state, exchange, config.rounds, observers, time.perf_counter)
+
+    def _open_exchange(self, message_size: int) -> tuple[VectorExchange, Transport]:
+        session = self.session
+        uneven = Unevenness(self.loads, self._pause_s(), not session.share_cores)
+        return connect_gossip(session, self.layout, self.problem.graph, message_size, uneven, self._losses())
+
+    def _losses(self) -> LatestValues | None:
+        """Return a table for each rank's part of the loss, if an observer needs it."""
+        return LatestValues(self.session.size) if self.needs.loss else None
+
+    def _gradient_deadline_s(self) -> float | None:
+        return self.config.method.gradient_deadline_s
+
+    def _pause_s(self) -> float:
+        """Return the time for which a healthy rank may not run; 0 if ``[inject]`` states the times and the rates.
+
+        A model of the user always has that time. Its ranks are silent in a gradient, and would stay out of step.
+        """
+        session, inject = self.session, self.config.inject
+        if inject.kind in ("slow", "delays") and inject.makes_late and not self.config.model.is_own:
+            return 0.0
+        return TIME_SLICES_S if session.share_cores or session.ranks_on_node == session.size else INTERRUPT_S
 
     # --- the rounds ---
 
@@ -168,14 +194,12 @@ class GossipEngine(Engine):
 
     @override
     def can_spare(self, ranks: set[int]) -> bool:
-        layout, options = self.layout, self.config.method
-        if layout.method.exchange == "central":
-            return MASTER not in ranks and len(ranks) < int(layout.placement.replication.min())
-        if layout.method.exchange != "gossip" or layout.method.in_step or options.message_deadline_s == math.inf:
+        method, options = self.layout.method, self.config.method
+        if method.in_step or options.message_deadline_s == math.inf:
             return False
-        if layout.method.restarts:  # the rank would take its part of a conserved sum with it
+        if method.restarts:  # the rank would take its part of a conserved sum with it
             return False
-        return (layout.method.has_standby_holders or options.rates != "stated") and self._has_all_shards(ranks)
+        return options.rates != "stated" and self._has_all_shards(ranks)
 
     def _survive(self, error: Exception) -> None:
         """Leave the job after a disk error in a gradient, or else stop the run. Raise most other errors again."""
@@ -208,7 +232,7 @@ class GossipEngine(Engine):
         test = tested(self, evaluation, found) if self.config.refits else Tested()
         if (outcome := evaluation.outcome) is None:
             return None
-        if self.rank.tally is not None:
+        if None not in evaluation.given:
             outcome = _with_bias(self.layout, outcome, ends, evaluation.given)
         return with_verdict(self.config, self._with_facts(outcome, test), found)
 
@@ -218,7 +242,7 @@ class GossipEngine(Engine):
 
     @override
     def given(self, last_round: int) -> Given | None:
-        return self.rank.given(last_round)
+        return cast("RankRounds", self.rank).given(last_round)
 
     def _with_facts(self, outcome: Outcome, test: Tested) -> Outcome:
         if self.config.refits and isinstance(local := self.problem.local, RowObjective):
@@ -232,7 +256,7 @@ class GossipEngine(Engine):
     def _assess(self, evaluation: Evaluation) -> Assessment | None:
         """Find the remaining error of gossip, or for a test score. A job that was stopped may end soon. Collective."""
         needs_score = self.config.refits and evaluation.stopped_by not in ASKED_TO_STOP
-        is_judged = self.layout.method.exchange == "gossip" and evaluation.stopped_by not in STOPPED_EARLY
+        is_judged = family_of(self.config.method.kind).estimates_error and evaluation.stopped_by not in STOPPED_EARLY
         if not (is_judged or needs_score):
             return evaluation.assess(None) if self.config.record.optimum else None
         tolerance, context = gossip_tolerance(self.config) or DEFAULT_TOLERANCE, self.rank.context
@@ -240,7 +264,7 @@ class GossipEngine(Engine):
             return evaluation.assess(tolerance)
         from goco_mpi.linear.error_estimate import estimate  # plain gossip needs no preconditioner
 
-        problem, method = cast("Problem", context.terms), cast("Preconditioned", self.rank.worker.method)
+        problem, method = cast("Problem", context.terms), cast("Preconditioned", self._method)
         ended, has_settled = evaluation.ended(), evaluation.stopped_by == "tolerance"
         own, add_up = evaluation.owned_shards, self.session.comm.allreduce
         return estimate(problem, own, add_up, method.matrix, ended, tolerance, has_settled)
@@ -258,23 +282,6 @@ class GossipEngine(Engine):
         return Pace(
             session.rank, session.host, medians, size, rank.n_finished, is_cut=is_cut, shares_cores=session.share_cores
         )
-
-
-def _pause_s(session: Session, layout: Layout) -> float:
-    """Return the time for which a healthy rank may not run; 0 if ``[inject]`` states the times and the rates.
-
-    A model of the user always has that time. Its ranks are silent in a gradient, and would stay out of step.
-    """
-    inject = layout.config.inject
-    if inject.kind in ("slow", "delays") and inject.makes_late and not layout.config.model.is_own:
-        return 0.0
-    return TIME_SLICES_S if session.share_cores or session.ranks_on_node == session.size else INTERRUPT_S
-
-
-def _gradient_deadline(session: Session, layout: Layout) -> Deadline:
-    """Return the deadline of a rank's own gradient; it is infinite if a master decides when the round ends."""
-    setting = math.inf if layout.method.exchange == "central" else layout.config.method.gradient_deadline_s
-    return Deadline(setting, GRADIENT_DEADLINE, least_s=_pause_s(session, layout))
 
 
 def _with_bias(layout: Layout, outcome: Outcome, ends: Sequence[RankEnd], given: Sequence[Given | None]) -> Outcome:

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from goco_mpi.config.layout import refit_plan
+from goco_mpi.config.solver_plans import refit_plan
 from goco_mpi.linear.objectives import Objective
 from goco_mpi.linear.refit import Tested
 from goco_mpi.linear.remaining_error import Assessment, is_near

@@ -6,7 +6,7 @@ from functools import partial
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.config.layout import synchronous_curvature
+from goco_mpi.config.learning_rates import synchronous_curvature
 from goco_mpi.core import metrics
 from goco_mpi.core.custom_objective import CustomObjective
 from goco_mpi.core.local_objective import RowObjective
@@ -19,33 +19,31 @@ from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.run.setup import RankInput
 
 
-def first_curvature(session: Session, problem: RankInput) -> float:
-    """Return the curvature at the first parameters. Collective.
+def largest_curvature(session: Session, problem: RankInput) -> float:
+    """Return the largest curvature of any rank at the start: gossip is stable if each step alone is. Collective."""
+    start, local = problem.start, problem.layout.decoded(session.rank, problem.local)
+    own = objectives.curvature(partial(local.hessian_product, start), local.n_params)
+    if isinstance(local, CustomObjective):
+        own = noisy_curvature(local.gradient, start, own, local.is_rounded(start))
+    return float(session.comm.allreduce(own, MPI.MAX))
 
-    Gossip is stable if the step of each worker alone is stable, and therefore needs the largest curvature of all
-    workers. Synchronous methods need the curvature of the mean.
-    """
-    layout, start = problem.layout, problem.start
-    local = layout.decoded(session.rank, problem.local)
-    hessian_product = partial(local.hessian_product, start)
+
+def curvature_of_mean(session: Session, problem: RankInput) -> float:
+    """Return the curvature of the mean of all ranks at the start, for synchronous steps. Collective."""
+    start, local = problem.start, problem.layout.decoded(session.rank, problem.local)
 
     def mean(function: Callable[[Array], Array], vector: Array) -> Array:
         total = np.empty_like(vector)
         session.comm.Allreduce(function(vector), total)
         return total / session.size
 
-    if layout.method.exchange != "gossip":
-        first = session.comm.bcast  # ranks may round differently, so the numbers of rank 0 count
-        product = partial(mean, hessian_product)
-        found = synchronous_curvature(layout.config, product, local.n_params, local.quadratic, first)
-        if isinstance(local, CustomObjective):
-            is_rounded = session.comm.allreduce(local.is_rounded(start), MPI.LOR)
-            found = noisy_curvature(partial(mean, local.gradient), start, found, is_rounded, first)
-        return float(first(found))
-    own = objectives.curvature(hessian_product, local.n_params)
+    first = session.comm.bcast  # ranks may round differently, so the numbers of rank 0 count
+    product = partial(mean, partial(local.hessian_product, start))
+    found = synchronous_curvature(problem.layout.config, product, local.n_params, local.quadratic, first)
     if isinstance(local, CustomObjective):
-        own = noisy_curvature(local.gradient, start, own, local.is_rounded(start))
-    return float(session.comm.allreduce(own, MPI.MAX))
+        is_rounded = session.comm.allreduce(local.is_rounded(start), MPI.LOR)
+        found = noisy_curvature(partial(mean, local.gradient), start, found, is_rounded, first)
+    return float(first(found))
 
 
 def gradient_dissimilarity(on_time: Ranks, local: RowObjective, n_shards: int) -> float | None:

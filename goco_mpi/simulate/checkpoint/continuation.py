@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.core.methods.lbfgs import RoundState
+from goco_mpi.core.exact_solver import RoundState
 from goco_mpi.core.simulator_state import SimulatorState
 from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.pieces.piece_holders import PieceHolders

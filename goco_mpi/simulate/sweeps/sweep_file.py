@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Any
 
 from goco_mpi.config.data_source import check_source
-from goco_mpi.config.gossip_defaults import SCALING
+from goco_mpi.config.families.base import SCALING
 from goco_mpi.config.own_model_keys import with_checksum
 from goco_mpi.config.reading import (
     change_keys,

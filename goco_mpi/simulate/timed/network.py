@@ -11,13 +11,16 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.cost_model import CostModel
+from goco_mpi.core.exact_goco.hop_exchange import HopOptions, hop_deadline
+from goco_mpi.core.exact_goco.method import GocoExact
+from goco_mpi.core.exact_goco.rounds import ExactGocoRounds
 from goco_mpi.core.exchange.channels import ReceiveChannel, SendChannel
 from goco_mpi.core.exchange.failure_detector import FailureDetector
 from goco_mpi.core.exchange.gossip_exchange import GossipOptions, Neighbor
 from goco_mpi.core.exchange.grace import Unevenness
 from goco_mpi.core.exchange.messages import HEADER_SIZE, SendBuffer
 from goco_mpi.core.exchange.wait_policy import message_deadline
-from goco_mpi.core.methods import Method, WorkerContext
+from goco_mpi.core.methods import Algorithm, Method, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.minibatches import Batch, n_rows
 from goco_mpi.core.mixing import Mixing
@@ -34,12 +37,19 @@ from goco_mpi.protocol.attendance import Attendance, counted
 from goco_mpi.protocol.counters import CumulativeCost
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.observed_rounds import Rounds
+from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.events import Events
 from goco_mpi.record.recorders import EventRecorder
 from goco_mpi.simulate.timed.event_queue import Kind, Queue, rare_garbage_collection
 from goco_mpi.simulate.timed.rank_states import RankStates
-from goco_mpi.simulate.timed.timed_exchange import TimedAllreduceExchange, TimedGossipExchange, TimedSumTransport
-from goco_mpi.simulate.timed.timed_rank import SimulatedGradientWork, TimedRank
+from goco_mpi.simulate.timed.timed_exchange import (
+    TimedAllreduceExchange,
+    TimedExchange,
+    TimedGossipExchange,
+    TimedHopExchange,
+    TimedSumTransport,
+)
+from goco_mpi.simulate.timed.timed_rank import SimulatedGradientWork, SimulatedTurnWork, TimedRank, WorkTimes
 
 Observe = Callable[[int, float, Array, CumulativeCost], bool]
 """(round, seconds, stacked parameters, mean costs of the workers) -> whether to continue."""
@@ -86,6 +96,7 @@ class TimedRun:
         The events of each worker, for a replay. None if they were not recorded, or if the run was stopped.
     attendances : list of Attendance
     given : list of Given or None
+        Empty unless the ranks run a `Method`.
     """
 
     stacked_params: Array
@@ -109,8 +120,8 @@ class Network:
 
     Parameters
     ----------
-    method : Method or SolverRun
-        Exact sums use neither mixings, nor step sizes, nor the pacing, and record no events.
+    method : Algorithm or SolverRun
+        Only a `Method` uses mixings and step sizes. Exact sums have no pacing, and record no events.
     contexts : sequence of WorkerContext, length n_workers
     mixings : sequence of Mixing, length n_workers
     step_size : callable round -> float
@@ -139,7 +150,7 @@ class Network:
 
     def __init__(
         self,
-        method: Method[Any] | SolverRun,
+        method: Algorithm | SolverRun,
         contexts: Sequence[WorkerContext],
         mixings: Sequence[Mixing],
         step_size: Callable[[int], float],
@@ -167,56 +178,96 @@ class Network:
         self._exchanges: list[Any] = []
         self._ranks: list[TimedRank] = []
         self._recorders: list[EventRecorder] = []
-        if isinstance(method, SolverRun) or method.exchange == "standby":
-            self._add_sums(method if isinstance(method, SolverRun) else method.start(start, contexts[0]), contexts)
-            return
-        message_size = method.message_size_in(contexts[0])
-        uneven = None if method.is_patient else Unevenness([n_rows(context.local, batch) for context in contexts])
-        for context, mixing in zip(contexts, mixings, strict=True):
-            clock = partial(self._clock, context.worker)
-            if method.exchange == "allreduce":
-                exchange: Any = TimedAllreduceExchange(len(contexts), message_size, self._reduce)
-            else:
-                deadline = message_deadline(pacing.message_deadline_s, method.is_patient)
-                neighbors = [
-                    self._connect(context.worker, index, neighbor, message_size)
-                    for index, neighbor in enumerate(context.neighbors)
-                ]
-                options = GossipOptions(deadline, hops=method.hops(context), uneven=uneven, timetable=mixing.timetable)
-                exchange = TimedGossipExchange(context.worker, neighbors, message_size, options, clock, cost.overhead_s)
-            self._exchanges.append(exchange)
-            local = context.local
-            gradients = SimulatedGradientWork(
-                context.worker, local, stragglers, pacing.late_gradients, batch, cost, clock
-            )
-            worker = Worker(
-                method, context, mixing, gradients, step_size, Deadline(pacing.gradient_deadline_s, GRADIENT_DEADLINE)
-            )
-            recorders = []
-            if record_events:
-                n_single_shards = local.n_shards if pacing.late_gradients == "partial" else 0
-                if method.has_standby_holders:
-                    n_single_shards = local.n_shards
-                recorders = [EventRecorder(exchange.degree, n_single_shards)]
-                self._recorders += recorders
-            observers = [*recorders, *([] if states is None else [states.new_observer()])]
-            rounds = RankRounds(worker, method.start(start, context), exchange, n_rounds, observers, clock)
-            self._ranks.append(self.rank_class(self._queue, rounds, exchange, gradients, self._round_changed))
+        self._pacing, self._batch, self._records_events = pacing, batch, record_events
         # For each worker, the indices of its neighbours by their number.
         self._indices = [{neighbor: index for index, neighbor in enumerate(one.neighbors)} for one in contexts]
+        match method:
+            case Method():
+                self._add_methods(method, contexts, mixings, step_size, start)
+            case GocoExact():
+                self._add_exact_goco(method, contexts, start)
+            case _:
+                self._add_sums(method if isinstance(method, SolverRun) else method.start(start, contexts[0]), contexts)
+
+    def _add_methods(
+        self,
+        method: Method[Any],
+        contexts: Sequence[WorkerContext],
+        mixings: Sequence[Mixing],
+        step_size: Callable[[int], float],
+        start: Array,
+    ) -> None:
+        pacing, size = self._pacing, method.message_size(len(start))
+        uneven = Unevenness([n_rows(context.local, self._batch) for context in contexts])
+        for context, mixing in zip(contexts, mixings, strict=True):
+            times = self._times(context, self._batch)
+            exchange: TimedAllreduceExchange | TimedGossipExchange
+            if method.exchange == "allreduce":
+                exchange = TimedAllreduceExchange(len(contexts), size, self._reduce)
+            else:
+                deadline = message_deadline(pacing.message_deadline_s)
+                options = GossipOptions(deadline, uneven=uneven, timetable=mixing.timetable)
+                exchange = self._gossip(TimedGossipExchange, context, size, options)
+            gradients = SimulatedGradientWork(context, self._stragglers, pacing.late_gradients, self._batch, times)
+            deadline = Deadline(pacing.gradient_deadline_s, GRADIENT_DEADLINE)
+            worker = Worker(method, context, mixing, gradients, step_size, deadline)
+            n_single_shards = context.local.n_shards if pacing.late_gradients == "partial" else 0
+            observers = self._observers(exchange.degree, n_single_shards)
+            rounds = RankRounds(worker, method.start(start, context), exchange, self._n_rounds, observers, times.clock)
+            self._add(rounds, exchange, times)
+
+    def _add_exact_goco(self, method: GocoExact, contexts: Sequence[WorkerContext], start: Array) -> None:
+        size = method.message_size_in(contexts[0])
+        for context in contexts:
+            times = self._times(context)
+            options = HopOptions(hop_deadline(self._pacing.message_deadline_s), hops=method.hops(context))
+            exchange = self._gossip(TimedHopExchange, context, size, options)
+            rounds = ExactGocoRounds(
+                method,
+                context,
+                method.start(start, context),
+                exchange,
+                SimulatedTurnWork(context, self._stragglers, times),
+                n_rounds=self._n_rounds,
+                observers=self._observers(exchange.degree, context.local.n_shards),
+                clock=times.clock,
+            )
+            self._add(rounds, exchange, times)
 
     def _add_sums(self, run: SolverRun, contexts: Sequence[WorkerContext]) -> None:
-        """Add the ranks of exact sums."""
-        cost, stragglers = self._cost, self._stragglers
+        cost = self._cost
         for context, own in zip(contexts, shared(run, len(contexts)), strict=True):
             assert context.holders is not None  # every context of a layout has them
-            clock, transmit = partial(self._clock, context.worker), partial(self._transmit_piece, context.worker)
-            rules = Computations(context.worker, context.holders, clock, cost.latency_s + LATENCY_S, cost.bytes_per_s)
+            times, transmit = self._times(context), partial(self._transmit_piece, context.worker)
+            latency_s = cost.latency_s + LATENCY_S
+            rules = Computations(context.worker, context.holders, times.clock, latency_s, cost.bytes_per_s)
             transport = TimedSumTransport(rules.sums, cost.overhead_s, transmit, lambda: self._queue.now)
-            work = SimulatedGradientWork(context.worker, context.local, stragglers, "drop", None, cost, clock)
-            rounds = SumRounds(own, rules, stragglers, context, self._n_rounds, [], clock)
-            self._exchanges.append(transport)
-            self._ranks.append(self.rank_class(self._queue, rounds, transport, work, self._round_changed))
+            rounds = SumRounds(own, rules, self._stragglers, context, self._n_rounds, [], times.clock)
+            self._add(rounds, transport, times)
+
+    def _add(self, rounds: Rounds, exchange: TimedExchange, times: WorkTimes) -> None:
+        self._exchanges.append(exchange)
+        self._ranks.append(self.rank_class(self._queue, rounds, exchange, times, self._round_changed))
+
+    def _times(self, context: WorkerContext, batch: Batch | None = None) -> WorkTimes:
+        return WorkTimes(context, self._stragglers, batch, self._cost, partial(self._clock, context.worker))
+
+    def _gossip[E: TimedGossipExchange](
+        self, kind: type[E], context: WorkerContext, message_size: int, options: GossipOptions
+    ) -> E:
+        worker, clock = context.worker, partial(self._clock, context.worker)
+        neighbors = [self._connect(worker, index, other, message_size) for index, other in enumerate(context.neighbors)]
+        return kind(worker, neighbors, message_size, options, clock, self._cost.overhead_s)
+
+    def _observers(self, degree: int, n_single_shards: int) -> list[Observer]:
+        """Return the observers of the next rank that exchanges vectors."""
+        observers: list[Observer] = []
+        if self._records_events:
+            self._recorders.append(EventRecorder(degree, n_single_shards))
+            observers.append(self._recorders[-1])
+        if self._states is not None:
+            observers.append(self._states.new_observer())
+        return observers
 
     def _clock(self, worker: int) -> float:
         """Return a worker's time: that of the queue, and the time that it has just spent on messages."""
@@ -379,9 +430,7 @@ class Network:
             n_events=self._queue.n_done,
             events=events if events and not stopped else None,
             attendances=[rank.rounds.attendance for rank in self._ranks],
-            given=[
-                one.given(newest.round) if isinstance(one := rank.rounds, RankRounds) else None for rank in self._ranks
-            ],
+            given=[rank.rounds.given(newest.round) for rank in self._ranks if isinstance(rank.rounds, RankRounds)],
         )
 
 

@@ -80,8 +80,8 @@ class RankStates:
 
     def _present(self) -> SimulatorState | None:
         first = self._ranks[0]
-        assert isinstance(first, RankRounds)  # only these have observers
-        if first.worker.method.in_step and not all(one.has_finished for one in self._observers):
+        is_in_step = isinstance(first, RankRounds) and first.worker.method.in_step
+        if is_in_step and not all(one.has_finished for one in self._observers):
             return None  # the states are of different rounds
         states = [one.state(rank) for one, rank in zip(self._observers, self._ranks, strict=True)]
         return None if None in states else SimulatorState(ranks=list(filter(None, states)))

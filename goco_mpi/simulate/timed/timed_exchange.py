@@ -7,6 +7,7 @@ from typing import Protocol
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.core.exact_goco.hop_exchange import HopExchange
 from goco_mpi.core.exchange.allreduce_exchange import AllreduceExchange
 from goco_mpi.core.exchange.gossip_exchange import GossipExchange, GossipOptions, Neighbor
 from goco_mpi.core.mixing import Received
@@ -169,6 +170,10 @@ class TimedSumTransport:
     def send_last(self, round_: int, step: int, diverged: bool) -> None:
         """Send what is ready."""
         self.send_pending()
+
+
+class TimedHopExchange(TimedGossipExchange, HopExchange):
+    """The same for the hops of exact GOCO."""
 
 
 class TimedAllreduceExchange(AllreduceExchange):

@@ -3,11 +3,14 @@
 import math
 from collections.abc import Callable
 from functools import partial
+from typing import override
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.cost_model import CostModel
+from goco_mpi.core.exact_goco.held_shares import Turn
+from goco_mpi.core.exact_goco.rounds import TurnWork
 from goco_mpi.core.gradient_work import FinishedGradient, GradientWork
-from goco_mpi.core.local_objective import LocalObjective
-from goco_mpi.core.methods import Encoding, base
+from goco_mpi.core.methods import Encoding, WorkerContext
 from goco_mpi.core.minibatches import Batch, n_rows
 from goco_mpi.core.rounds import RankRounds
 from goco_mpi.core.stragglers import StragglerModel
@@ -85,15 +88,8 @@ class Task:
         return min(parts)
 
 
-class SimulatedGradientWork(GradientWork):
-    """Gradient work whose duration comes from a cost model. A gradient is only computed when it ends.
-
-    Parameters
-    ----------
-    rank, local, stragglers, late, batch
-        As in `GradientWork`.
-    cost : CostModel
-    clock : callable () -> float
+class WorkTimes:
+    """The durations of one rank's work, from a cost model and the artificial slowness.
 
     Attributes
     ----------
@@ -105,44 +101,65 @@ class SimulatedGradientWork(GradientWork):
 
     def __init__(
         self,
-        rank: int,
-        local: LocalObjective,
+        context: WorkerContext,
         stragglers: StragglerModel,
-        late: str,
         batch: Batch | None,
         cost: CostModel,
         clock: Callable[[], float],
     ) -> None:
-        super().__init__(rank, local, stragglers, late, batch)
-        self._cost = cost
-        self._clock = clock
-        self._n_rows = n_rows(local, batch)
+        self._rank, self._stragglers, self._cost, self.clock = context.worker, stragglers, cost, clock
+        self._n_rows, self._n_shards = n_rows(context.local, batch), context.local.n_shards
         self.task = Task(0.0, 0.0, 0.0)
         self.n_begun = 0
 
-    def start(
-        self, params: object, round_: int, step: int, encoding: Encoding | None = None, task: base.Task | None = None
-    ) -> None:
-        """Begin a gradient; see `GradientWork.start`. A task is computed at once, as its duration depends on that."""
-        super().start(params, round_, step, encoding, task)  # type: ignore[arg-type]
-        own_s = self._cost.gradient_s(self._rank, self.n_begun, self._n_rows) * self._stragglers.slowness(self._rank)
-        least_s = self._stragglers.duration_s(self._rank, round_)
-        if task is not None:
-            while self.compute_block():
-                pass
-            own_s *= task.work * len(task.shards) / self._local.n_shards if task.shards else 1.0
-            least_s *= task.work
+    def next_gradient_s(self, round_: int) -> tuple[float, float]:
+        """Count a gradient that begins; return the seconds of its computation, and its shortest duration."""
         self.n_begun += 1
-        if self._local.has_small_blocks:
-            self.task = Task(self._clock(), own_s, least_s)
-        else:
-            n_blocks = self._local.n_shards if self._late == "partial" else 1
-            self.task = Task(self._clock(), max(own_s, least_s), 0.0, n_blocks)
+        return self._gradient_s(self.n_begun - 1), self._stragglers.duration_s(self._rank, round_)
 
     def piece_s(self, round_: int, work: float) -> float:
         """Return the seconds of one piece of a standby sum, for this ``work`` of all pieces relative to a gradient."""
-        all_held_s = self._cost.gradient_s(self._rank, round_, self._n_rows) * self._stragglers.slowness(self._rank)
-        return all_held_s * work / self._local.n_shards
+        return self._gradient_s(round_) * work / self._n_shards
+
+    def _gradient_s(self, number: int) -> float:
+        return self._cost.gradient_s(self._rank, number, self._n_rows) * self._stragglers.slowness(self._rank)
+
+
+class SimulatedTurnWork(TurnWork):
+    """Computes a turn of exact GOCO at once, as its duration depends on the result."""
+
+    def __init__(self, context: WorkerContext, stragglers: StragglerModel, times: WorkTimes) -> None:
+        super().__init__(context, stragglers)
+        self._times = times
+
+    @override
+    def start(self, turn: Turn, round_: int) -> None:
+        super().start(turn, round_)
+        own_s, least_s = self._times.next_gradient_s(round_)
+        while self.compute_block():
+            pass
+        own_s *= turn.work * len(turn.shards) / self._n_shards if turn.shards else 1.0
+        self._times.task = Task(self._times.clock(), own_s, least_s * turn.work)
+
+
+class SimulatedGradientWork(GradientWork):
+    """Computes a gradient only when its simulated time has passed."""
+
+    def __init__(
+        self, context: WorkerContext, stragglers: StragglerModel, late: str, batch: Batch | None, times: WorkTimes
+    ) -> None:
+        super().__init__(context.worker, context.local, stragglers, late, batch)
+        self._times = times
+
+    @override
+    def start(self, params: Array, round_: int, step: int, encoding: Encoding | None = None) -> None:
+        super().start(params, round_, step, encoding)
+        own_s, least_s = self._times.next_gradient_s(round_)
+        if self._local.has_small_blocks:
+            self._times.task = Task(self._times.clock(), own_s, least_s)
+        else:
+            n_blocks = self._local.n_shards if self._late == "partial" else 1
+            self._times.task = Task(self._times.clock(), max(own_s, least_s), 0.0, n_blocks)
 
     def finish(self) -> FinishedGradient | None:
         """Compute the whole gradient, and return the result of `GradientWork.finish`."""
@@ -154,7 +171,8 @@ class SimulatedGradientWork(GradientWork):
         """Compute the shards that are finished by now, and return the result of `GradientWork.cut`."""
         if self._late == "partial":
             # A rounding error must not exclude a shard that is finished exactly now.
-            del self._order[math.floor(self.task.part(self._clock()) * self._local.n_shards + 1e-9) :]
+            part = self._times.task.part(self._times.clock())
+            del self._order[math.floor(part * self._local.n_shards + 1e-9) :]
             while self.compute_block():
                 pass
         return super().cut()
@@ -171,7 +189,7 @@ class TimedRank:
     queue : Queue
     rounds : Rounds
     exchange : TimedExchange
-    gradients : SimulatedGradientWork
+    times : WorkTimes
     round_changed : callable (TimedRank, int) -> None
         Called when the round of the rank has changed, with the previous round.
 
@@ -188,13 +206,13 @@ class TimedRank:
         queue: Queue,
         rounds: Rounds,
         exchange: TimedExchange,
-        gradients: SimulatedGradientWork,
+        times: WorkTimes,
         round_changed: Callable[[TimedRank, int], None],
     ) -> None:
         self._queue = queue
         self.rounds = rounds
         self._exchange = exchange
-        self._gradients = gradients
+        self._times = times
         self._round_changed = round_changed
         self._round = 0
         self._n_actions = 0  # an event that was added in an earlier action is ignored
@@ -209,7 +227,7 @@ class TimedRank:
     def begin(self) -> None:
         """Begin the first round."""
         self._round = self.rounds.round
-        self._gradients.n_begun = self.rounds.counts.rounds  # a resumed rank goes on in its trace
+        self._times.n_begun = self.rounds.counts.rounds  # a resumed rank goes on in its trace
         self._actions = self.rounds.run()
         self._continue()
 
@@ -230,7 +248,7 @@ class TimedRank:
             has_steps = isinstance(rounds, RankRounds) and rounds.worker.method.steps
             raise divergence(rounds.last.round, rounds.last.step_size if has_steps else None)
         if task is not None:
-            if isinstance(action, Compute) and task is self._gradients.task and busy_s == 0.0:
+            if isinstance(action, Compute) and task is self._times.task and busy_s == 0.0:
                 return  # the gradient in progress continues unchanged
             task.pause(self._queue.now)
             self._task = None
@@ -252,8 +270,8 @@ class TimedRank:
         if action is None:
             self.done = True
             self._exchange.send_last(self.rounds.round, self.rounds.counts.rounds, diverged=False)
-        elif isinstance(action, Compute) and self._gradients.task.blocks_left:
-            self._at(self._queue.now + self._gradients.task.block_s, Kind.FINISH, partial(self._end_block, action))
+        elif isinstance(action, Compute) and self._times.task.blocks_left:
+            self._at(self._queue.now + self._times.task.block_s, Kind.FINISH, partial(self._end_block, action))
         elif isinstance(action, Compute):
             self._compute(action)
         elif isinstance(action, ComputePiece):
@@ -278,7 +296,7 @@ class TimedRank:
             return
         assert isinstance(self.rounds, SumRounds)  # no other rounds have pieces
         request = self.rounds.computation.next_sum
-        duration_s = max(self._gradients.piece_s(self.rounds.round, request.work), self.rounds.piece_s())
+        duration_s = max(self._times.piece_s(self.rounds.round, request.work), self.rounds.piece_s())
         self._piece, self._listening = action, True
         self._at(self._queue.now + duration_s, Kind.FINISH, partial(self._end_piece, action, request))
 
@@ -287,7 +305,7 @@ class TimedRank:
         self._continue()
 
     def _compute(self, action: Compute) -> None:
-        now, task = self._queue.now, self._gradients.task
+        now, task = self._queue.now, self._times.task
         if task.began_s == now or action.until != self._until:
             self._until = action.until
             self._late_s = max(action.until, now + min(BLOCK_S, task.ends_s(now) - now))
@@ -300,7 +318,7 @@ class TimedRank:
         self._continue()  # the run may have ended, or the neighbours may be ahead
 
     def _end_block(self, action: Compute) -> None:
-        self._gradients.task.end_block(self._queue.now)
+        self._times.task.end_block(self._queue.now)
         self._exchange.take_in_pending()
         self._end_part(action, late=self._queue.now >= action.until)
 

@@ -6,10 +6,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, cast
 
 from goco_mpi.compute.vectors import Array, copied
-from goco_mpi.core.methods.base import Method, State, WorkerContext
+from goco_mpi.core.methods.base import Algorithm, State, WorkerContext
 from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.core.table import AUTO, POSITIVE, Auto, Number
-from goco_mpi.core.topology import Topology
 
 if TYPE_CHECKING:
     from goco_mpi.linear.paths.plan import PathPlan
@@ -48,7 +47,7 @@ def resume(run: SolverRun, stored: Mapping[str, Any]) -> int:
     return state.n_repeated
 
 
-class Lbfgs(Method[Any]):
+class Lbfgs(Algorithm):
     """Starts the solver, whose sums `goco_mpi.exact_sums.rules.sum_rounds` takes.
 
     A ``plan`` chooses the penalty. With ``refit``, the solver scores the test rows, and then fits them too.
@@ -58,7 +57,6 @@ class Lbfgs(Method[Any]):
     options = LbfgsOptions
     coded = False
     exchange = "standby"
-    has_standby_holders = True
     steps = False
     steps_along_gradient = False
     reaches_optimum = True
@@ -72,11 +70,6 @@ class Lbfgs(Method[Any]):
         errors: ErrorPlan | None = None,
     ) -> None:
         self.tolerance, self._plan, self._refit, self._errors = tolerance, plan, refit, errors
-
-    @classmethod
-    def from_options(cls, options: LbfgsOptions, topology: Topology, seed: int) -> Lbfgs:
-        """Return the method with these options."""
-        return cls(options.tolerance)
 
     def start(self, params: Array, context: WorkerContext) -> SolverRun:
         """Return the solver before its first sum.
@@ -129,9 +122,3 @@ class Lbfgs(Method[Any]):
         if plan is not None and precision.searches_roughly(*shape, not problem.objective.is_regression, plan.is_short):
             plan = replace(plan, is_approximate=True)
         return precision.of_coefficients(context.n_samples), plan
-
-    def send(self, *arguments: object, **named: object) -> None:
-        """Refuse the rounds of methods that exchange vectors."""
-        raise NotImplementedError("The method lbfgs exchanges no vectors. Simulate it with Simulation.run.")
-
-    receive = send
