@@ -99,7 +99,8 @@ test-tools: $(READY)
 	$(PYTEST) -q -n $(WORKERS) --dist loadfile -m release --goco-mpiexec='$(MPIEXEC)' tests/repository tests/soaks $(ARGS)
 
 # The MPI tests on % ranks, such as make test-4.
-ON_RANKS := tests/mpi tests/released
+RANK_TESTS := tests/run tests/mpi tests/exact_sums tests/partial_means tests/estimators tests/cli/test_predictions.py
+ON_RANKS := $(RANK_TESTS) tests/released
 test-%: $(READY)
 	tests/support/keep_going.sh $(LIMIT) $(MPIEXEC) -n $* env $(PYTEST) --only-mpi -q $(CHOICE) $(ON_RANKS)
 
@@ -107,7 +108,7 @@ test-%: $(READY)
 OF_LIBRARY := central_runs deadline doctor_facts exchange exit_order fits_on_groups large_messages loading partial_means \
   piece_sums polled_comm progress_thread session shared_tasks stopping surviving timely_ranks
 test-library:
-	$(MAKE) COMBINATIONS=ci ON_RANKS='$(OF_LIBRARY:%=tests/mpi/test_%.py)' test-4
+	$(MAKE) COMBINATIONS=ci ON_RANKS='$(wildcard $(OF_LIBRARY:%=tests/*/test_%.py))' test-4
 
 # The Python of an environment with the other MPI, for tests that need both.
 GOCO_OTHER_PYTHON ?=
@@ -155,7 +156,7 @@ test-large: $(READY) package
 	$(BIN)/python tests/checks/large.py --ranks $(RANKS) --mpiexec '$(MPIEXEC)'
 	$(BIN)/python tests/checks/large_data.py $(A9A:%=--a9a %) --mpiexec '$(MPIEXEC)'
 	GOCO_OTHER_PYTHON='$(GOCO_OTHER_PYTHON)' $(PYTEST) -m cluster --goco-large tests/cluster/test_standins.py
-	$(LIMIT) $(MPIEXEC) -n 3 env GOCO_TESTS_RESUMED=1 $(PYTEST) --only-mpi -q tests/mpi/test_against_simulator.py
+	$(LIMIT) $(MPIEXEC) -n 3 env GOCO_TESTS_RESUMED=1 $(PYTEST) --only-mpi -q tests/run/test_against_simulator.py
 	GOCO_DOCS_LARGEST=8 GOCO_DOCS_ROUNDS=10000 $(PYTEST) -q --goco-mpiexec='$(MPIEXEC)' tests/docs
 
 # A soak takes MINUTES, by default 10, or makes RUNS runs.
@@ -201,7 +202,7 @@ package: $(READY)
 coverage: $(READY)
 	$(BIN)/coverage erase
 	$(subst -m pytest,-m coverage run -m pytest,$(PYTEST)) -q -n auto -m "not mpi" --goco-mpiexec='$(MPIEXEC)'
-	$(LIMIT) $(MPIEXEC) -n 3 env $(subst -m pytest,-m coverage run -m pytest,$(PYTEST)) --only-mpi -q tests/mpi
+	$(LIMIT) $(MPIEXEC) -n 3 env $(subst -m pytest,-m coverage run -m pytest,$(PYTEST)) --only-mpi -q $(RANK_TESTS)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report --skip-covered --show-missing --fail-under=90
 	$(BIN)/coverage report --include='goco_mpi/core/*,goco_mpi/linear/*,goco_mpi/pieces/*,goco_mpi/compute/*' --skip-covered --show-missing --fail-under=97

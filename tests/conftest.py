@@ -29,7 +29,7 @@ import sys
 import tempfile
 import time
 import zlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import pytest
@@ -51,8 +51,16 @@ collect_ignore_glob = ["*conftest.py", "*seeded_loops.py", "*docs/outputs.py", "
 # Open MPI's own settings for more ranks than cores, as root in a container; others ignore them.
 os.environ.setdefault("OMPI_MCA_mpi_yield_when_idle", "1")
 
-FOLDER_VARIANTS = {"core": 2, "simulate": 2, "protocol": 4}
-"""Most variants of a test in CI, in the folders whose tests simulate many rounds."""
+FOLDER_VARIANTS = {
+    "core": 2,
+    "linear": 2,
+    "compute": 2,
+    "simulate": 2,
+    "protocol": 4,
+    "exact_sums": 4,
+    "partial_means": 4,
+}
+"""Most variants of a test in CI, in the folders whose tests compute much or simulate many rounds."""
 CHEAP_FOLDERS = "config", "docs"
 """Their variants are keys or pages, which take milliseconds and cannot stand for each other."""
 USUAL_RANKS = 3
@@ -297,6 +305,19 @@ def mpiexec(request: pytest.FixtureRequest) -> list[str]:
     launcher = request.config.getoption("--goco-mpiexec")
     assert launcher, "no mpiexec: install an MPI, or name one with --goco-mpiexec"
     return launcher.split()
+
+
+@pytest.fixture
+def session() -> Iterator:
+    """A session that does not abort the job if a test fails.
+
+    As a context manager it would do so before pytest has reported the failure.
+    """
+    from goco_mpi.mpi.session import Session
+
+    session = Session()
+    yield session
+    session.close()
 
 
 @pytest.fixture(scope="module")

@@ -29,7 +29,7 @@ def check_library(name, prefix):
     run("micromamba", "create", "--quiet", "--yes", "-p", prefix, "-c", "conda-forge", *PACKAGES, *LIBRARIES[name])
     run(python, "-m", "pip", "install", "--quiet", f"{ROOT}[mpich,test]")
     run(python, "-c", CHECK, name)
-    run(python, "-m", "pytest", "-q", ROOT / "tests/core/test_threads_of_a_rank.py")
+    run(python, "-m", "pytest", "-q", ROOT / "tests/linear/test_threads_of_a_rank.py")
     fits = ROOT / "tests/soaks/mixed_fits.py", "--fits", 60, "--equal", "--ranks"
     run(prefix / "bin" / "mpiexec", "-n", 2, python, "-m", "mpi4py", *fits)
 

@@ -42,8 +42,8 @@ assert not missing_kernels.description(), missing_kernels.description()
 assert float("5e-324") * 2 > 0, "subnormal numbers are flushed to zero"
 """
 PYTEST = "import goco_mpi, pytest; raise SystemExit(pytest.main())"  # pytest would import the package beside the tests
-TESTS = "core/test_kernels.py", "core/test_class_and_slot_kernels.py", "core/test_column_terms.py"
-TESTS += "core/test_table_tiles.py", "data/test_fuzzed_text.py", "data/test_plain_text.py"
+TESTS = "compute/test_kernels.py", "linear/test_class_and_slot_kernels.py", "pieces/test_column_terms.py"
+TESTS += "linear/test_table_tiles.py", "data/test_fuzzed_text.py", "data/test_plain_text.py"
 
 
 def compiler(name, directory):

@@ -9,7 +9,12 @@ from pathlib import Path
 from other_compilers import CHECK, PYTEST, ROOT, copy_package
 
 FLAGS = "-fsanitize=address,undefined -fno-sanitize-recover=all"
-TESTS = "data/test_plain_text.py", "data/test_fuzzed_text.py", "data/test_text_as_arrays.py", "core/test_table_tiles.py"
+TESTS = (
+    "data/test_plain_text.py",
+    "data/test_fuzzed_text.py",
+    "data/test_text_as_arrays.py",
+    "linear/test_table_tiles.py",
+)
 
 
 def library(name):

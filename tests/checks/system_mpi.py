@@ -44,8 +44,9 @@ def checks(python, mpiexec):
     """Return the commands by name."""
     pytest = [python, "-m", "pytest", "-q", "--tb=short", "--goco-combinations=ci", f"--goco-mpiexec={mpiexec}"]
     on_ranks = [mpiexec, "-n", "3", *pytest, "--only-mpi"]
+    files = [file.relative_to(ROOT) for name in ON_RANKS.split() for file in ROOT.glob(f"tests/*/test_{name}.py")]
     return {
-        "ranks": [*on_ranks, *(f"tests/mpi/test_{name}.py" for name in ON_RANKS.split())],
+        "ranks": [*on_ranks, *files],
         "torch": [*on_ranks, "tests/torch_modules"],
         **{
             case: [mpiexec, "-n", "2", python, "tests/checks/above_2gib.py", case]

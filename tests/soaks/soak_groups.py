@@ -9,7 +9,7 @@ from pathlib import Path
 import numpy as np
 from soak_budget import Budget, soak_parser
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "protocol"))
+sys.path.insert(0, str(Path(__file__).parents[1] / "support"))
 from sum_runs import random_totals
 
 from goco_mpi.exact_sums.rules import sum_messages

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from soak_budget import Budget, above, soak_parser, within_limit
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "protocol"))
+sys.path.insert(0, str(Path(__file__).parents[1] / "support"))
 from schedules import PAUSED, SAMPLED, SWEPT, sample, sweep, sweep_pauses
 
 SERIES = {

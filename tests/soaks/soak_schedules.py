@@ -6,7 +6,7 @@ from pathlib import Path
 
 from soak_budget import Budget, soak_parser
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "protocol"))
+sys.path.insert(0, str(Path(__file__).parents[1] / "support"))
 from mixed_ranks import judge
 from small_problems import PROBLEMS
 

@@ -9,6 +9,8 @@ from goco_mpi.core.exchange.failure_detector import FailureDetector
 from goco_mpi.core.exchange.wait_policy import MAX_START_SKEW_S, NETWORK_WEIGHT, WaitPolicy
 from goco_mpi.protocol.deadline import TIME_SLICES_S, Deadline
 
+pytestmark = pytest.mark.variants(4)
+
 
 def neighbor(**received):
     channel = SimpleNamespace(**{"newest_round": -1, "delivered_round": -1.0, "work_s": 0.0, **received})

@@ -6,6 +6,8 @@ import pytest
 from goco_mpi.core.comeback import Comeback
 from goco_mpi.protocol.attendance import Attendance, counted
 
+pytestmark = pytest.mark.variants(2)
+
 
 def after(rounds, own_weight=0.25):
     """Return the attendance of a rank with steps in these rounds, and the rounds in which it sends nothing."""

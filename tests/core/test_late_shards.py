@@ -7,6 +7,8 @@ from goco_mpi.core.custom_objective import CustomObjective
 from goco_mpi.core.gradient_work import GradientWork
 from goco_mpi.core.stragglers import Injection, StragglerModel
 
+pytestmark = pytest.mark.variants(4)
+
 
 class Recorded:
     def __init__(self):

@@ -1,6 +1,6 @@
 """An untidy table gives the model of its true values in any order, form and cut, or a message with the cause.
 
-For more tables: ``GOCO_TABLE_SEEDS=500 mpiexec -n 3 python -m pytest --only-mpi tests/mpi/test_untidy_tables.py``.
+For more tables: ``GOCO_TABLE_SEEDS=500 mpiexec -n 3 python -m pytest --only-mpi tests/run/test_untidy_tables.py``.
 """
 
 import os

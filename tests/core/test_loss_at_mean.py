@@ -10,6 +10,8 @@ import pytest
 from goco_mpi.core.exchange.loss_at_mean import MEAN, MIN_PATIENCE, PART, STOP_ROUNDS, LossAtMean
 from goco_mpi.linear.remaining_error import LossChecks
 
+pytestmark = pytest.mark.variants(4)
+
 TOLERANCE = 0.07
 CALM_END = 358
 """With F = 1 + 1 / t, the first check at which 3 (F(240) - F(t)) is below 0.07^2; see `CALM_ROUNDS`."""

@@ -22,6 +22,8 @@ from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.observer import CallAfterRound, Observer
 from goco_mpi.record.recorders import TimelineRecorder
 
+pytestmark = pytest.mark.variants(4)
+
 STEP_SIZE = 0.5
 
 

@@ -11,6 +11,8 @@ from goco_mpi.exact_sums.rules.standby_sum import StandbySum
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.terms import SparseTerm, added, as_term, cut, dense
 
+pytestmark = pytest.mark.variants(2)
+
 
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
 def test_sparse_terms_give_the_bits_of_dense_ones(dtype):

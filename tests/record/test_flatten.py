@@ -18,6 +18,8 @@ from goco_mpi.data.problem import load_problem
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.record.flatten import flatten, restore
 
+pytestmark = pytest.mark.variants(2)
+
 N_WORKERS = 4
 HALF = 7
 LEAST_SQUARES = {"kind": "least_squares", "l2": 1e-2}

@@ -7,6 +7,8 @@ from hypothesis import strategies as st
 
 from goco_mpi.record.events import NONE, EventLog
 
+pytestmark = pytest.mark.variants(2)
+
 LARGEST = 2**31 - 1
 NUMBERS = st.integers(NONE, LARGEST)
 

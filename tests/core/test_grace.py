@@ -6,6 +6,8 @@ import pytest
 
 from goco_mpi.core.exchange.grace import Grace, Unevenness
 
+pytestmark = pytest.mark.variants(4)
+
 
 def waits(uneven, reports, own_s=0.001):
     """Return the grace of each round for a late neighbour. It has reported these times before; None is silence."""

@@ -10,6 +10,8 @@ from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.pieces.piece_holders import PieceHolders
 
+pytestmark = pytest.mark.variants(2)
+
 SIZES = [(n_pieces, n_ranks) for n_ranks in range(1, 12) for n_pieces in (1, 3, n_ranks, 2 * n_ranks + 1, 7 * n_ranks)]
 
 
