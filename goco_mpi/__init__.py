@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 
 __version__ = "0.6.0"
 
-_CORES_AT_IMPORT = frozenset(os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else ())  # see mpi/binding.py
+# For mpi/process/binding.py
+_CORES_AT_IMPORT = frozenset(os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else ())
 
 _MODULES = {
     "train": "api",

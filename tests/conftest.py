@@ -272,7 +272,7 @@ def _end_all(config: pytest.Config, what: str, trace: str) -> None:
     world = _world()
     print(f"\nrank {world.rank}/{world.size} FAILED {what}\n{trace}", file=sys.__stderr__, flush=True)
     if world.size > 1:
-        from goco_mpi.mpi.membership.mpi_abort import abort_job
+        from goco_mpi.mpi.process.mpi_abort import abort_job
 
         abort_job(world)
 

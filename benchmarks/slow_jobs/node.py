@@ -77,6 +77,9 @@ def become_node(folder: str, rank: int) -> None:
 
 
 def pause(n_tests: int, poll_s: float = 0.0) -> None:
-    """End the turn of a rank that polls, as no message can arrive in it. This replaces `goco_mpi.mpi.polling.pause`."""
+    """End the turn of a rank that polls, as no message can arrive in it.
+
+    This replaces `goco_mpi.mpi.process.polling.pause`.
+    """
     if n_tests % TESTS_PER_TURN == 0:
         time.sleep(min(n_tests / TESTS_PER_TURN * SHORTEST_WAIT_S, TURN_S))

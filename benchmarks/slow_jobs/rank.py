@@ -37,7 +37,7 @@ def _save_notes(folder: str, rank: int) -> None:
 
 def assume_own_cores(folder: str) -> None:
     """Make goco_mpi assume a core for each rank."""
-    from goco_mpi.mpi import launcher, polling
+    from goco_mpi.mpi.process import launcher, polling
 
     n_ranks = len(nodes_in(folder))
     _replace(launcher, "node_cores", lambda: n_ranks)

@@ -10,7 +10,7 @@ from goco_mpi.core.survival_odds import loss_probability, tolerated_failures
 from goco_mpi.data.tasks import notify
 from goco_mpi.errors import InputError
 from goco_mpi.linear.useful_nodes import GAIN_OF_LARGE_NODE, useful_cores, useful_nodes
-from goco_mpi.mpi import launcher
+from goco_mpi.mpi.process import launcher
 from goco_mpi.pieces.ranks import Ranks
 
 if TYPE_CHECKING:

@@ -25,7 +25,7 @@ def run(options: argparse.Namespace) -> int:
 def _show(session: Session) -> int:
     """Print versions and facts about the ranks; return 2 if the launcher does not match the MPI library. Collective."""
     from goco_mpi.data import missing_kernels
-    from goco_mpi.mpi.start import LAUNCH
+    from goco_mpi.mpi.process.start import LAUNCH
     from goco_mpi.record.software import software
 
     environment = {**software(), **session.environment()}
@@ -55,7 +55,7 @@ def _check(session: Session, options: argparse.Namespace) -> int:
     from goco_mpi.cluster import job_check
     from goco_mpi.config.schema import StopConfig
     from goco_mpi.mpi import collect_facts
-    from goco_mpi.mpi.start import LAUNCH
+    from goco_mpi.mpi.process.start import LAUNCH
 
     if LAUNCH.n_ranks not in (None, session.size) and LAUNCH.rank > 0:
         return 1  # the ranks run as separate jobs: only one of them reports it

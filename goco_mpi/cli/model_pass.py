@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from goco_mpi.data.tasks import RESULTS_AHEAD, Progress, in_lanes, notify
 from goco_mpi.errors import InputError
-from goco_mpi.mpi import launcher
+from goco_mpi.mpi.process import launcher
 
 if TYPE_CHECKING:
     from goco_mpi.data.files.block_files import WrongCutError

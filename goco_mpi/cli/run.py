@@ -22,7 +22,7 @@ def run(options: argparse.Namespace) -> int:
         os.environ.setdefault("MPI4PY_RC_THREAD_LEVEL", "serialized")
         exit_hooks.note_command(1)
         with limited_start():
-            import goco_mpi.mpi.start  # noqa: F401
+            import goco_mpi.mpi.process.start  # noqa: F401
     out = experiment_commands.run_directory_of(options)
     with Progress(options.quiet, lambda n_ranks: experiment_commands.first_lines(options, n_ranks)) as progress:
         result = train(

@@ -4,7 +4,7 @@ import argparse
 import sys
 import time
 
-from goco_mpi.mpi import launcher
+from goco_mpi.mpi.process import launcher
 
 KEYS = ("shards", "partition", "test_fraction", "dtype", "target")
 """Options that are keys of ``[data]``."""

@@ -6,7 +6,7 @@ import os
 from typing import Any, Self
 
 from goco_mpi.errors import ArgumentError
-from goco_mpi.mpi import launcher, rank_process
+from goco_mpi.mpi.process import launcher, rank_process
 from goco_mpi.pieces.ranks import Ranks
 
 

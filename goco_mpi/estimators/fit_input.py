@@ -32,7 +32,7 @@ from goco_mpi.estimators.same_rows import check_pieces, check_same
 from goco_mpi.estimators.scaled_per_rank import SCALED_PER_RANK, check_traces, traces_of
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.preparation import Preparation
-from goco_mpi.mpi import launcher
+from goco_mpi.mpi.process import launcher
 from goco_mpi.mpi.stop.signals import exit_after_signal
 from goco_mpi.pieces.deal import JobSize
 from goco_mpi.pieces.ranks import Ranks, equal_part, tried

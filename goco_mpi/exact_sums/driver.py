@@ -16,9 +16,9 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import InputError, RunError, SilenceError, hosts_text, ranks_text
 from goco_mpi.mpi.membership.presence import attend
 from goco_mpi.mpi.membership.waiting import ADVICE, RankWait, limit_of_environment
+from goco_mpi.mpi.process.start import MPI, thread_advice
 from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI, thread_advice
 from goco_mpi.pieces.piece_holders import PieceHolders, default_copies
 from goco_mpi.pieces.sums import Computation
 from goco_mpi.pieces.terms import Term, as_term, read_only

@@ -12,15 +12,15 @@ from typing import override
 
 from goco_mpi.compute import threads
 from goco_mpi.exact_sums.driver import SumDriver
-from goco_mpi.mpi import launcher
 from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.membership.answering_ranks import AnsweringRanks
 from goco_mpi.mpi.membership.first_call import wait_for_start
 from goco_mpi.mpi.membership.members import EndedEarlyError
 from goco_mpi.mpi.membership.timely_ranks import Work
 from goco_mpi.mpi.membership.waiting import notices
+from goco_mpi.mpi.process import launcher
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
 from goco_mpi.pieces.piece_holders import PieceHolders, default_copies, default_n_pieces
 from goco_mpi.pieces.rank_groups import default_n_groups
 from goco_mpi.pieces.ranks import Ranks

@@ -14,7 +14,7 @@ from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.membership.first_call import wait_for_start
 from goco_mpi.mpi.membership.presence import lock
 from goco_mpi.mpi.membership.waiting import notices
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.pieces.ranks import Ranks
 
 _all_sums: list[GroupRanks] = []

@@ -14,9 +14,9 @@ from numpy.typing import NDArray
 from goco_mpi.compute.vectors import Array
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.presence import EMPTY_TESTS, abandoned, attend
-from goco_mpi.mpi.polling import pause
-from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process.polling import pause
+from goco_mpi.mpi.process.process_failures import FailedRanks, is_process_failure
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.protocol.array_messages import Message, decode, encode, header, n_bytes
 from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.membership.limits import Phase

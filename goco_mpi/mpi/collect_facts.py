@@ -16,12 +16,12 @@ from goco_mpi import __version__
 from goco_mpi.compute import kernels, threads
 from goco_mpi.data import missing_kernels
 from goco_mpi.errors import RunError
-from goco_mpi.mpi import launcher
-from goco_mpi.mpi.cores import cores_of, numa_domains
 from goco_mpi.mpi.job_facts import JobFacts, LinkFacts, RankFacts
-from goco_mpi.mpi.polling import waitsome_until
+from goco_mpi.mpi.process import launcher
+from goco_mpi.mpi.process.cores import cores_of, numa_domains
+from goco_mpi.mpi.process.polling import waitsome_until
+from goco_mpi.mpi.process.start import LAUNCH, MPI, library, mpi4py, thread_advice
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import LAUNCH, MPI, library, mpi4py, thread_advice
 from goco_mpi.mpi.stop import scheduler_end
 
 TAG = 2

@@ -11,8 +11,7 @@ from typing import Any, cast
 
 from goco_mpi.compute import threads
 from goco_mpi.errors import DiskError, GocoError, RunError, SilenceError, as_disk_error, may_be_of_socket, out_of_memory
-from goco_mpi.mpi import large_messages, launcher, process_failures, rank_process
-from goco_mpi.mpi.membership import exit_hooks, last_meeting
+from goco_mpi.mpi.membership import exit_hooks, large_messages, last_meeting
 from goco_mpi.mpi.membership.answering_ranks import AnsweringRanks
 from goco_mpi.mpi.membership.first_call import wait_for_start
 from goco_mpi.mpi.membership.members import Members
@@ -20,9 +19,10 @@ from goco_mpi.mpi.membership.polled_comm import PolledComm
 from goco_mpi.mpi.membership.presence import absent, answers, hosts_of, job_ranks_of
 from goco_mpi.mpi.membership.timely_ranks import TimelyRanks, Work
 from goco_mpi.mpi.membership.waiting import exclusion_error, limit_of_environment
-from goco_mpi.mpi.placement_notice import warn_of_placement
-from goco_mpi.mpi.rank_places import RankPlaces
-from goco_mpi.mpi.start import LAUNCH, MPI, ROOT_ERROR_GRACE_S, check_job_size, library, world_size
+from goco_mpi.mpi.process import launcher, process_failures, rank_process
+from goco_mpi.mpi.process.placement_notice import warn_of_placement
+from goco_mpi.mpi.process.rank_places import RankPlaces
+from goco_mpi.mpi.process.start import LAUNCH, MPI, ROOT_ERROR_GRACE_S, check_job_size, library, world_size
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.protocol.membership import limits
 from goco_mpi.record.memory import node_bytes

@@ -5,8 +5,8 @@ from typing import Any
 
 from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.membership.presence import abandoned, absent
+from goco_mpi.mpi.process.start import MPI, pkl5
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI, pkl5
 from goco_mpi.protocol.membership.limits import Phase
 
 TAG = 0

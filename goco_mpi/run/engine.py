@@ -13,8 +13,8 @@ from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.received_weights import Given
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.errors import DiskError, as_disk_error, may_be_of_socket
-from goco_mpi.mpi import launcher
 from goco_mpi.mpi.membership.presence import answers
+from goco_mpi.mpi.process import launcher
 from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.ranks import Ranks, tried
 from goco_mpi.protocol.observed_rounds import Rounds

@@ -9,10 +9,10 @@ from numpy.typing import NDArray
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.local_objective import LocalObjective, RowObjective
 from goco_mpi.linear.model_scores import ModelScores, scores_of
-from goco_mpi.mpi.large_messages import broadcast
+from goco_mpi.mpi.membership.large_messages import broadcast
 from goco_mpi.mpi.membership.polled_comm import PolledComm
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
 from goco_mpi.pieces.sums import Computation, Sums, computed_alone
 from goco_mpi.pieces.terms import Term, dense
 from goco_mpi.protocol import attendance

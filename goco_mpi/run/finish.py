@@ -14,8 +14,8 @@ from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD
 from goco_mpi.errors import DiskError, GocoError, RunError, divergence, shards_text
 from goco_mpi.linear.problem import Problem
 from goco_mpi.linear.remaining_error import Assessment, Ended, Run, assess
-from goco_mpi.mpi.large_messages import one_by_one
 from goco_mpi.mpi.membership import last_meeting
+from goco_mpi.mpi.membership.large_messages import one_by_one
 from goco_mpi.mpi.membership.presence import answers
 from goco_mpi.mpi.session import Session
 from goco_mpi.protocol import attendance

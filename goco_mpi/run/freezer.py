@@ -3,10 +3,10 @@
 import math
 
 from goco_mpi.core.stragglers import Injection
-from goco_mpi.mpi import polling, process_failures
 from goco_mpi.mpi.membership import presence
+from goco_mpi.mpi.process import polling, process_failures
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 

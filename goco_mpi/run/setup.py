@@ -11,8 +11,8 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import LocalObjective
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.outcome import Outcome

@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.mpi.large_messages import one_by_one
+from goco_mpi.mpi.membership.large_messages import one_by_one
 from goco_mpi.mpi.session import Session
 from goco_mpi.record.outcome import STACKED_BYTES
 

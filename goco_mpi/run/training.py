@@ -18,12 +18,12 @@ from goco_mpi.data.load import HeldRows
 from goco_mpi.data.readers import Location, locate
 from goco_mpi.errors import GocoError, InputError, SilenceError
 from goco_mpi.linear.preparation import Preparation
-from goco_mpi.mpi import process_failures
 from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.presence import answers
+from goco_mpi.mpi.process import process_failures
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.record.checkpoint_files import KNOWS_TEST_ROWS
 from goco_mpi.record.outcome import Outcome

@@ -142,7 +142,7 @@ def read_notes(best: BestModel, notes: Mapping[int, BestNote], current: Collecti
 
 def share_best(session: Session, best: BestModel, version: int) -> None:
     """Give all ranks the best model that one of them has; ``version`` is that of this rank's last step. Collective."""
-    from goco_mpi.mpi.large_messages import broadcast
+    from goco_mpi.mpi.membership.large_messages import broadcast
 
     session.barrier()  # which does not use the core
     comm = session.comm

@@ -11,8 +11,8 @@ import torch
 
 from goco_mpi.compute import threads
 from goco_mpi.errors import InputError
-from goco_mpi.mpi import binding, launcher
 from goco_mpi.mpi.membership import exit_hooks
+from goco_mpi.mpi.process import binding, launcher
 from goco_mpi.torch.best_model import BestModel
 from goco_mpi.torch.equal_state import copy_from_root, say
 from goco_mpi.torch.loop_hooks import untraced

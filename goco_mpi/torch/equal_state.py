@@ -80,7 +80,7 @@ def make_equal(
     with_followers, keeps_epoch : bool
         See `TrainingState`.
     """
-    from goco_mpi.mpi.large_messages import broadcast
+    from goco_mpi.mpi.membership.large_messages import broadcast
 
     comm = session.comm
     if comm.Get_size() == 1:

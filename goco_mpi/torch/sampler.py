@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.data.tasks import notify
 from goco_mpi.errors import InputError, check_one_of, check_range
-from goco_mpi.mpi import launcher
+from goco_mpi.mpi.process import launcher
 from goco_mpi.pieces.rank_hosts import hosts_notice
 from goco_mpi.torch.dataset_check import DatasetCheck
 from goco_mpi.torch.loader_queue import LoaderQueue
@@ -430,7 +430,7 @@ def _place_in_job() -> tuple[int, int]:
     """Return this rank and the number of ranks, without MPI if the launcher reports both."""
     launch = launcher.inspect()
     if launch.n_ranks is None and launch.launcher != "none":
-        from goco_mpi.mpi.start import world_size
+        from goco_mpi.mpi.process.start import world_size
 
         return launch.rank, world_size()
     return launch.rank, launch.n_ranks or 1

@@ -143,7 +143,9 @@ def schedule(moment: str, round_: int | None = None) -> None:
 
 if __name__ == "__main__":
     from goco_mpi.cli.main import main
-    from goco_mpi.mpi.start import LAUNCH  # first, as it sets the number of BLAS threads before numpy is imported
+    from goco_mpi.mpi.process.start import (
+        LAUNCH,  # first, as it sets the number of BLAS threads before numpy is imported
+    )
 
     for failing, (moment, *details) in json.loads(sys.argv[1]).items():
         if moment == "job's round":

@@ -11,8 +11,8 @@ import pytest
 
 from goco_mpi.cli.main import main
 from goco_mpi.cluster.job_check import examine
-from goco_mpi.mpi.cores import numa_domains
 from goco_mpi.mpi.job_facts import JobFacts, LinkFacts, RankFacts
+from goco_mpi.mpi.process.cores import numa_domains
 
 TIMEOUT_S = 60
 """Limit for a job that hangs."""

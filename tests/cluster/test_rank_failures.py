@@ -378,7 +378,7 @@ LOSS_AFTER_RESULT = """
 import json, os, sys
 from goco_mpi import train
 from goco_mpi.mpi.membership.members import Members
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process.start import MPI
 
 def fail_when_others_have_arrived(rules):
     if all(rules.reports[rank].n_arrived > rules.n_arrived for rank in (2, 3)):
@@ -577,7 +577,7 @@ LAST_STEP = """
 import os, types
 from goco_mpi import train
 from goco_mpi.mpi.membership import last_meeting
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process.start import MPI
 
 rank, sleep = MPI.COMM_WORLD.rank, last_meeting.time.sleep
 
@@ -630,7 +630,7 @@ def test_the_last_rank_of_a_run_gives_the_job_its_exit_code(goco):
 LAST_RANK = """
 import itertools, os, signal, sys
 from goco_mpi import train
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process.start import MPI
 
 world, (others, end) = MPI.COMM_WORLD, sys.argv[1:]
 train({"rounds": 2, "data": {"source": "synthetic"}})
@@ -688,9 +688,9 @@ def test_the_ranks_that_follow_an_exit_keep_its_code(fault_tolerant_python):
 
 GENERAL_ERROR = """
 import os, sys
-from goco_mpi.mpi import process_failures
+from goco_mpi.mpi.process import process_failures
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process.start import MPI
 
 process_failures.NOTICE_LIMIT_S = 1.0
 
@@ -737,7 +737,7 @@ def test_a_run_outlasts_a_killed_and_a_frozen_rank(fault_tolerant_python):
 
 TWO_GROUPS = """
 import os, signal, goco_mpi
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process.start import MPI
 
 rank = MPI.COMM_WORLD.rank
 with goco_mpi.standby_sum(float, range(4), comm=MPI.COMM_WORLD.Split(rank % 2)) as total:

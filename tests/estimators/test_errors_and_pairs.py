@@ -19,7 +19,7 @@ sys.path.insert(0, {support!r})
 import goco_mpi, pandas as pd
 from freezing_rank import freeze_at
 from real_models import CASES, experiment, fitted, frame_of
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process.start import MPI
 
 case = CASES[{name!r}]
 frame = frame_of(case)

@@ -12,7 +12,7 @@ from sklearn import decomposition, preprocessing
 from goco_mpi import PCA, StandardScaler
 from goco_mpi.compute import threads
 from goco_mpi.estimators import row_covariance
-from goco_mpi.mpi import launcher
+from goco_mpi.mpi.process import launcher
 
 
 def rows(n, d):

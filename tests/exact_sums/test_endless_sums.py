@@ -14,7 +14,7 @@ from goco_mpi.cli.main import main
 from goco_mpi.mpi.membership import waiting
 from goco_mpi.exact_sums import driver as piece_sums
 from goco_mpi.protocol.membership import limits
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process.start import MPI
 
 if MPI.COMM_WORLD.rank == 0:
     piece_sums.LONGEST_WAIT_S, waiting.NO_PROGRESS_S, limits.NEEDED_S = 0.05, 1.0, 1.5

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from goco_mpi.mpi.membership import mpi_abort
+from goco_mpi.mpi.process import mpi_abort
 
 # The launcher's process on this node is frozen until after an abort that would not wait for it.
 LATE_LAUNCHER = """

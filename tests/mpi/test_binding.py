@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from goco_mpi.mpi import thread_level
+from goco_mpi.mpi.process import thread_level
 
 CORES = sorted(os.sched_getaffinity(0))[:2] if hasattr(os, "sched_getaffinity") else []
 needs_cores = pytest.mark.skipif(len(CORES) < 2, reason="needs Linux and two cores")
@@ -18,8 +18,8 @@ SPREAD = {"OMP_PROC_BIND": "spread", "OMP_PLACES": "threads"}
 # Loading scikit-learn's OpenMP binds as importing scikit-learn does, in less time.
 GOMP = next(Path(find_spec("sklearn").origin).parent.parent.glob("scikit_learn.libs/libgomp*"), "libgomp.so.1")
 LOAD = f"import ctypes; ctypes.CDLL('{GOMP}')\n"
-USE = "from goco_mpi.mpi import launcher; launcher.use_cores()\n"
-OLD_GOMP = "from goco_mpi.mpi import binding; binding._OpenMp._reported_cores = lambda self: frozenset()\n"
+USE = "from goco_mpi.mpi.process import launcher; launcher.use_cores()\n"
+OLD_GOMP = "from goco_mpi.mpi.process import binding; binding._OpenMp._reported_cores = lambda self: frozenset()\n"
 REPORT = """
 import json, os, threading
 from goco_mpi.compute import threads
@@ -103,7 +103,7 @@ MPI.Init_thread, MPI.Get_library_version = init_thread, lambda: "MVAPICH2 Versio
     ids=["default", "asked to bind", "started by the program"],
 )
 def test_binding_of_mvapich_is_prevented_or_undone(before, variables, is_advised):
-    session = "from goco_mpi.mpi.start import thread_advice; print(thread_advice('multiple'))\n"
+    session = "from goco_mpi.mpi.process.start import thread_advice; print(thread_advice('multiple'))\n"
     advice, cores = output(MVAPICH + before + session + REPORT, variables).splitlines()
     assert json.loads(cores) == [CORES, CORES]
     assert advice.endswith("Export MV2_ENABLE_AFFINITY=0.") if is_advised else not advice

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from goco_mpi.mpi import cores, launcher
+from goco_mpi.mpi.process import cores, launcher
 
 EIGHT = {"PMI_SIZE": "8", "PMI_RANK": "0", "MPI_LOCALNRANKS": "8"}
 UNEVEN = {"SLURM_STEP_NUM_TASKS": "9", "SLURM_STEP_TASKS_PER_NODE": "4,2(x2),1"}

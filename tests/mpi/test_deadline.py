@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 from mpi4py import MPI
 
-from goco_mpi.mpi.polling import wait, waitsome_until
+from goco_mpi.mpi.process.polling import wait, waitsome_until
 from goco_mpi.mpi.session import Session
 
 LONG_S = 60.0

@@ -7,7 +7,7 @@ import pytest
 
 @pytest.mark.mpi
 def test_one_rank_aborts_and_the_others_exit_at_different_times(monkeypatch):
-    from goco_mpi.mpi import process_failures
+    from goco_mpi.mpi.process import process_failures
 
     delays, remaining = [], range(1, 16)
     monkeypatch.setattr(process_failures, "FailedRanks", lambda _: SimpleNamespace(update=lambda: {0}))

@@ -9,8 +9,8 @@ from experiment_tables import plain, plain_config
 from frozen_jobs import Job
 
 import goco_mpi
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.run.checkpoint.job_experiment import experiment_of_job
 from goco_mpi.simulate.replay_run import replay

@@ -12,7 +12,7 @@ def value_of(rank):
 
 
 def test_objects_arrive_whole_in_parts(session, monkeypatch):
-    from goco_mpi.mpi import large_messages
+    from goco_mpi.mpi.membership import large_messages
 
     monkeypatch.setattr(large_messages, "PART_BYTES", 4001)
     own, expected = value_of(session.rank), [value_of(rank) for rank in range(session.size)]
@@ -24,7 +24,7 @@ def test_objects_arrive_whole_in_parts(session, monkeypatch):
 
 
 def test_ranks_exchange_objects_with_some_others(session, monkeypatch):
-    from goco_mpi.mpi import large_messages
+    from goco_mpi.mpi.membership import large_messages
 
     monkeypatch.setattr(large_messages, "PART_BYTES", 4001)
     rank = session.rank

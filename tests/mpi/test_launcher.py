@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from goco_mpi.mpi import launcher
-from goco_mpi.mpi.launcher import Launch, inspect, limit_threads
+from goco_mpi.mpi.process import launcher
+from goco_mpi.mpi.process.launcher import Launch, inspect, limit_threads
 
 OPEN_MPI = {"OMPI_COMM_WORLD_SIZE": "8", "OMPI_COMM_WORLD_RANK": "3", "OMPI_COMM_WORLD_LOCAL_SIZE": "4"}
 HYDRA = {"PMI_SIZE": "6", "PMI_RANK": "2", "MPI_LOCALNRANKS": "3"}
@@ -145,7 +145,7 @@ def test_cores_are_positive() -> None:
 def test_blas_uses_the_limit(mpiexec: list[str], first: str) -> None:
     # In a new process, as the way to set the limit depends on whether numpy is imported.
     program = first + (
-        "from goco_mpi.mpi.start import THREADS\n"
+        "from goco_mpi.mpi.process.start import THREADS\n"
         "from goco_mpi.mpi.session import Session\n"
         "Session().close()\n"
         "import numpy, os, threadpoolctl\n"

@@ -88,7 +88,7 @@ def test_imports_and_names_are_no_evidence(run, words):
     ids=["rank", "rank with a title", "stated", "no variables"],
 )
 def test_a_process_says_why_it_runs_alone(run, before, reason):
-    ended = run(*wrapper(before), *python(f"import goco_mpi.mpi.polling; {SIZE}"))  # any module may come first
+    ended = run(*wrapper(before), *python(f"import goco_mpi.mpi.process.polling; {SIZE}"))  # any module may come first
     assert (ended.returncode, ended.stdout) == (0, "11")
     assert ended.stderr.count(f"runs alone, as {reason}") == 2
 

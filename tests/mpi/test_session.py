@@ -14,7 +14,7 @@ from mpi4py import MPI
 from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import GocoError, InputError, RunError
 from goco_mpi.mpi import session as session_module
-from goco_mpi.mpi.launcher import Launch
+from goco_mpi.mpi.process.launcher import Launch
 from goco_mpi.mpi.session import Session
 from goco_mpi.run.setup import Control
 from goco_mpi.run.training import train_experiment
@@ -294,7 +294,9 @@ def test_mpi_counts_a_node_unless_names_and_launcher_agree(monkeypatch, n_report
     names = [f"nodé {rank * has_own_name}" for rank in range(world.size)]
     n_local = world.size if n_reported == "all" else 1
     monkeypatch.setattr(MPI, "Get_processor_name", lambda: names[world.rank])
-    monkeypatch.setattr("goco_mpi.mpi.rank_places.LAUNCH", Launch("some", world.size, 0, n_local, n_reported is None))
+    monkeypatch.setattr(
+        "goco_mpi.mpi.process.rank_places.LAUNCH", Launch("some", world.size, 0, n_local, n_reported is None)
+    )
     with Session() as session:
         agree = n_reported == (1 if has_own_name else "all")
         assert (session.hosts, session.ranks_on_node) == (names, n_local if agree else n_by_mpi)
@@ -303,7 +305,7 @@ def test_mpi_counts_a_node_unless_names_and_launcher_agree(monkeypatch, n_report
 @pytest.mark.mpi(min_size=1)
 def test_polling_does_not_count_the_cores_again(monkeypatch):
     looks = []
-    monkeypatch.setattr("goco_mpi.mpi.launcher.node_cores", lambda: looks.append("cores") or 1)
+    monkeypatch.setattr("goco_mpi.mpi.process.launcher.node_cores", lambda: looks.append("cores") or 1)
     with Session() as session:
         looks.clear()
         assert (session.poll_s > 0.0) == session.share_cores == (session.ranks_on_node > 1)

@@ -14,19 +14,36 @@ MODULES = {
 }
 
 
-def imported(node):
-    """Yield the modules that some code imports when it runs."""
+def imported(node, with_types):
+    """Yield the modules that some code imports when it runs, and ``with_types`` those for type checkers too."""
     if isinstance(node, ast.Import):
         yield from (alias.name for alias in node.names)
     elif isinstance(node, ast.ImportFrom):
         names = (f"{node.module}.{alias.name}" for alias in node.names)
         yield from (name if name in MODULES else node.module for name in names)
-    elif not (isinstance(node, ast.expr) or (isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING")):
+    elif isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING" and not with_types:
+        return
+    elif not isinstance(node, ast.expr):
         for child in ast.iter_child_nodes(node):
-            yield from imported(child)
+            yield from imported(child, with_types)
+
+
+def import_graph(modules, with_types):
+    return nx.DiGraph({name: list(imported(ast.parse(MODULES[name].read_text()), with_types)) for name in modules})
+
+
+def circles_of(graph):
+    return [names for names in nx.strongly_connected_components(graph) if len(names) > 1]
+
+
+def test_mpi_has_no_circle_even_for_type_checkers():
+    modules = [name for name in MODULES if name.startswith("goco_mpi.mpi.")]
+    graph = import_graph(modules, with_types=True).subgraph(modules)
+    assert circles_of(graph) == []
+    parts = nx.relabel_nodes(graph, lambda name: name.split(".")[2])
+    assert circles_of(parts) == []
 
 
 def test_only_a_documented_import_path_makes_a_circle():
-    graph = nx.DiGraph({name: list(imported(ast.parse(path.read_text()))) for name, path in MODULES.items()})
-    circles = [names for names in nx.strongly_connected_components(graph) if len(names) > 1]
+    circles = circles_of(import_graph(MODULES, with_types=False))
     assert circles == [{"goco_mpi.core.methods.base", "goco_mpi.core.methods.goco"}]  # both must have `Descent`

@@ -18,9 +18,9 @@ from goco_mpi.data.files import text_files
 from goco_mpi.data.readers.tables import TableSource
 from goco_mpi.data.samples import Samples
 from goco_mpi.errors import InputError
-from goco_mpi.mpi import polling
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.timely_ranks import TimelyRanks
+from goco_mpi.mpi.process import polling
 from goco_mpi.record import memory
 from goco_mpi.run import same_data
 from goco_mpi.run.gossip.preconditioner_set_up import PreconditionerSetUp

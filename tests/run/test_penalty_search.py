@@ -13,7 +13,7 @@ from goco_mpi.cli.main import main
 from goco_mpi.data import readers
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.paths.folds import RandomFolds
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.pieces.sums import Computation, Sum
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay

@@ -23,7 +23,7 @@ TIMEOUT_S = 60
 TELLING = """\
 import os, pathlib, sys
 from goco_mpi.cli.main import main
-from goco_mpi.mpi import launcher
+from goco_mpi.mpi.process import launcher
 from goco_mpi.record.recorders import Snapshots
 after_round = Snapshots.after_round
 def report(self, rank):
@@ -38,7 +38,7 @@ sys.exit(main())
 SETTING_UP = """\
 import os, pathlib, sys, time
 from goco_mpi.cli.main import main
-from goco_mpi.mpi import launcher
+from goco_mpi.mpi.process import launcher
 from goco_mpi.run import training
 load = training.load
 def slowly(*arguments):

@@ -23,7 +23,7 @@ from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.rounds import RankRounds, Worker
 from goco_mpi.data.problem import load_problem
 from goco_mpi.mpi.membership import presence
-from goco_mpi.mpi.polling import wait
+from goco_mpi.mpi.process.polling import wait
 from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.observer import Observer

@@ -35,7 +35,7 @@ def prepare(rank, first_faulty):
     """Name the host of this rank, and let it follow the rank that begins the fault. Return the function for that."""
     hosts, fault = os.environ["HOSTS"], os.environ["FAULT"]
     os.environ.update(OVER_TCP if fault == "cut" else {})
-    from goco_mpi.mpi.start import MPI
+    from goco_mpi.mpi.process.start import MPI
 
     system = os.uname()
     MPI.Get_processor_name = socket.gethostname = lambda: f"node-{hosts[rank]}"

@@ -13,7 +13,8 @@ def no_rank_is_late(monkeypatch):
 def session(monkeypatch):
     from goco_mpi.mpi.session import Session
 
-    monkeypatch.setattr("goco_mpi.mpi.polling.YIELD_S", 0.0)  # on a busy machine a rank that yields waits for long
+    # On a busy machine a rank that yields waits for long.
+    monkeypatch.setattr("goco_mpi.mpi.process.polling.YIELD_S", 0.0)
     monkeypatch.setattr("goco_mpi.mpi.session.POLL_S", 5e-4)
     session = Session()
     yield session

@@ -10,7 +10,7 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 import seeded_loops  # noqa: E402
 
 from goco_mpi.errors import InputError, RunError  # noqa: E402
-from goco_mpi.mpi import large_messages  # noqa: E402
+from goco_mpi.mpi.membership import large_messages  # noqa: E402
 from goco_mpi.torch import DataParallel, Sampler  # noqa: E402
 
 pytestmark = pytest.mark.mpi(min_size=3)

@@ -14,7 +14,7 @@ from pathlib import PurePosixPath
 from goco_mpi.cluster.batch_script.job import MAX_RESTARTS, Job, Run
 from goco_mpi.cluster.batch_script.supervise import STUDY, SUPERVISE
 from goco_mpi.errors import STOPPED, InputError, check_one_of
-from goco_mpi.mpi.cores import RANKS_PER_NODE
+from goco_mpi.mpi.process.cores import RANKS_PER_NODE
 
 KUBERNETES = "kubernetes"
 IMPLEMENTATIONS = {"mpich": "MPICH", "openmpi": "OpenMPI"}

@@ -16,8 +16,8 @@ from goco_mpi.cluster.batch_script.pbs import PBS
 from goco_mpi.cluster.batch_script.slurm import SLURM
 from goco_mpi.cluster.batch_script.supervise import STUDY, SUPERVISE
 from goco_mpi.errors import STOPPED, check_one_of
-from goco_mpi.mpi.cores import RANKS_PER_NODE
-from goco_mpi.mpi.thread_level import UNBOUND_MVAPICH
+from goco_mpi.mpi.process.cores import RANKS_PER_NODE
+from goco_mpi.mpi.process.thread_level import UNBOUND_MVAPICH
 
 SCHEDULERS = {scheduler.name: scheduler for scheduler in (SLURM, PBS, LSF)}
 GOCO = '"${goco[@]}"'

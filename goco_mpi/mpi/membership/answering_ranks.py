@@ -3,13 +3,10 @@
 import math
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
-from goco_mpi.mpi.membership.timely_ranks import SomeRanks, TimelyRanks, Work
+from goco_mpi.mpi.membership.timely_ranks import SessionRanks, SomeRanks, TimelyRanks, Work
 from goco_mpi.pieces.ranks import Failure, Ranks, tried
-
-if TYPE_CHECKING:
-    from goco_mpi.mpi.session import Session
 
 
 class AnsweringRanks(SomeRanks):
@@ -17,7 +14,7 @@ class AnsweringRanks(SomeRanks):
 
     Parameters
     ----------
-    session : Session
+    session : SessionRanks
     can_spare : callable (ranks) -> bool
         Whether the work can be done without these ranks of the session.
     late : mapping of int to float
@@ -27,7 +24,7 @@ class AnsweringRanks(SomeRanks):
 
     def __init__(
         self,
-        session: Session,
+        session: SessionRanks,
         can_spare: Callable[[Collection[int]], bool],
         late: Mapping[int, float],
         work: Work = Work.SET_UP,

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from goco_mpi import forks
 from goco_mpi.errors import POOR_RESULT, STOPPED, GocoError
-from goco_mpi.mpi import rank_process
 from goco_mpi.mpi.membership import pings
+from goco_mpi.mpi.process import rank_process
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.membership.roll_call import RollCall
@@ -279,5 +279,5 @@ def _start_mpi() -> None:
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
         signal.alarm(EXIT_GRACE_S)
     with contextlib.suppress(GocoError):  # no usable MPI, in which no other rank can wait
-        import goco_mpi.mpi.start  # noqa: F401
+        import goco_mpi.mpi.process.start  # noqa: F401
     signal.alarm(0)

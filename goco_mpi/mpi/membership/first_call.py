@@ -5,12 +5,12 @@ import time
 from collections.abc import Callable
 
 from goco_mpi.errors import InputError, SilenceError, ranks_text
-from goco_mpi.mpi import polling
 from goco_mpi.mpi.membership import last_meeting
 from goco_mpi.mpi.membership.pings import Pings
 from goco_mpi.mpi.membership.presence import hosts, job_ranks_of
 from goco_mpi.mpi.membership.waiting import ADVICE, limit_of_environment, notices
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process import polling
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.protocol.membership import limits
 from goco_mpi.protocol.membership.verdicts import ERROR_DELAY_S
 

@@ -24,13 +24,13 @@ from types import MappingProxyType
 from typing import NoReturn
 
 from goco_mpi.errors import SilenceError, hosts_text
-from goco_mpi.mpi import launcher, process_failures
-from goco_mpi.mpi.membership.mpi_abort import abort_job, exit_delay_s, flush_output
 from goco_mpi.mpi.membership.presence import Presence, absent, answers, hosts_of, look_all, presences
 from goco_mpi.mpi.membership.waiting import RankWait
 from goco_mpi.mpi.membership.watchdog import watchdog
-from goco_mpi.mpi.polling import MAX_PAUSE_S
-from goco_mpi.mpi.start import MPI, REQUESTED_LEVEL
+from goco_mpi.mpi.process import launcher, process_failures
+from goco_mpi.mpi.process.mpi_abort import abort_job, exit_delay_s, flush_output
+from goco_mpi.mpi.process.polling import MAX_PAUSE_S
+from goco_mpi.mpi.process.start import MPI, REQUESTED_LEVEL
 from goco_mpi.protocol.membership.limits import VARIABLE, Phase
 
 EXCLUSION_CODE = 75

@@ -6,9 +6,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from goco_mpi.mpi import large_messages, process_failures
+from goco_mpi.mpi.membership import large_messages
 from goco_mpi.mpi.membership.presence import EMPTY_TESTS, abandoned, lock
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process import process_failures
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.protocol.membership.roster import Missing
 
 HEADER_TAG, PART_TAG = 32002, 32005

@@ -1,20 +1,22 @@
 """The ranks of a session that remain: they meet, and go on without those that are silent or have failed."""
 
 import contextlib
+import functools
 import itertools
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, cast
 
 from goco_mpi.errors import GocoError, RunError, disk_reason, hosts_text
-from goco_mpi.mpi import process_failures
 from goco_mpi.mpi.membership import last_meeting
+from goco_mpi.mpi.membership.mailbox import Mailbox
 from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.polled_comm import PolledComm
 from goco_mpi.mpi.membership.presence import Presence, answers
 from goco_mpi.mpi.membership.waiting import ADVICE, RankWait, exclude, exclusion_error
-from goco_mpi.mpi.polling import MAX_PAUSE_S, pause
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process import process_failures
+from goco_mpi.mpi.process.polling import MAX_PAUSE_S, pause
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.protocol.membership.limits import NEEDED_S, Phase
 from goco_mpi.protocol.membership.roster import Missing
 from goco_mpi.protocol.membership.verdicts import SUSPECT_S
@@ -68,6 +70,13 @@ class Members:
         self.unseen: set[int] = set()
         self.is_together = self.have_just_met = False
         self._use(comm)
+
+    @functools.cached_property
+    def mailbox(self) -> Mailbox:
+        """The letters between the ranks. From the first use on, they move whenever the reports do."""
+        mailbox = Mailbox(self.presence.comm)
+        self.presence.queue = mailbox
+        return mailbox
 
     @property
     def missing(self) -> Missing:

@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from goco_mpi.mpi import rank_process
+from goco_mpi.mpi.process import rank_process
 from goco_mpi.protocol.membership import limits
 
 TAG = 32005

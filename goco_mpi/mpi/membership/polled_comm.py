@@ -10,7 +10,7 @@ from itertools import accumulate, pairwise
 from typing import Any
 
 from goco_mpi.mpi.membership.presence import abandoned, answers
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process.start import MPI
 
 MIN_SLOT_BYTES, MAX_SLOT_BYTES, BYTES_OF_SLOTS = 64, 4000, 1 << 13
 """A collective call on objects begins with a slot for each sender, and ends with it if all objects fit into theirs.

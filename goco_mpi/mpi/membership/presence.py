@@ -7,17 +7,14 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, NoReturn, cast
+from typing import NoReturn, Protocol, cast
 
-from goco_mpi.mpi import process_failures
-from goco_mpi.mpi.membership.mpi_abort import alarms
 from goco_mpi.mpi.membership.own_signs import own
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process import process_failures
+from goco_mpi.mpi.process.mpi_abort import alarms
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.protocol.membership import limits
-from goco_mpi.protocol.membership.roster import RankReport, Roster
-
-if TYPE_CHECKING:
-    from goco_mpi.mpi.membership.mailbox import Mailbox
+from goco_mpi.protocol.membership.roster import Missing, RankReport, Roster
 
 TAG = 32003
 LOOK_S = 0.1
@@ -38,6 +35,16 @@ absent: set[int] = set()
 """The ranks of the job that were excluded, in any group."""
 abandoned: list[object] = []
 """Open requests to missing ranks, with their buffers. MPI uses these if such a rank wakes up."""
+
+
+class MessageQueue(Protocol):
+    """Other messages on the communicator of a `Presence`."""
+
+    def transfer(self, missing: Missing) -> None:
+        """Start and complete messages, except those from and to missing ranks."""
+
+    def receivers(self) -> set[int]:
+        """Return the ranks that have not taken all their messages yet."""
 
 
 class Presence:
@@ -64,8 +71,8 @@ class Presence:
         Whether it stays open for a last meeting, in `goco_mpi.mpi.membership.last_meeting`.
     after_look : callable () -> None
         Called in the thread that has looked for reports.
-    mailbox : Mailbox or None
-        Its letters move whenever the reports do, so that a late rank gets them during the rounds of the others.
+    queue : MessageQueue or None
+        Its messages move whenever the reports do, so that a late rank gets them during the rounds of the others.
     """
 
     def __init__(self, comm: MPI.Intracomm, names: Sequence[str] = ()) -> None:
@@ -77,7 +84,7 @@ class Presence:
         self.stop_request: Callable[[], object] | None = None
         self.meets_at_exit = False
         self.after_look: Callable[[], None] = lambda: None
-        self.mailbox: Mailbox | None = None
+        self.queue: MessageQueue | None = None
         self._sends: list[MPI.Request] = []
         self._receives: deque[tuple[int, MPI.Request]] = deque()
         self._failed = process_failures.FailedRanks(comm) if process_failures.is_fault_tolerant() else None
@@ -124,9 +131,9 @@ class Presence:
             if absent:
                 rules.lose(rank for rank in rules.reports if self.job_ranks[rank] in absent)
             self._send()
-            if self.mailbox is not None:
-                self.mailbox.transfer(rules.missing)
-            is_sending = self._sends or (self.mailbox is not None and self.mailbox.receivers())
+            if self.queue is not None:
+                self.queue.transfer(rules.missing)
+            is_sending = self._sends or (self.queue is not None and self.queue.receivers())
             if rules.is_closed and not is_sending and all(one.is_closed for one in rules.reports.values()):
                 self._free()
             self.after_look()

@@ -8,14 +8,14 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from goco_mpi.errors import InputError
-from goco_mpi.mpi import launcher, process_failures
 from goco_mpi.mpi.membership import last_meeting
 from goco_mpi.mpi.membership.first_call import limit_without_heartbeats_s, wait_for_start
 from goco_mpi.mpi.membership.pings import Pings
 from goco_mpi.mpi.membership.presence import Presence, absent, answers, lock, presences
 from goco_mpi.mpi.membership.waiting import ADVICE, RankWait, limit_of_environment, notices
-from goco_mpi.mpi.polling import wait
-from goco_mpi.mpi.start import LAUNCH, MPI
+from goco_mpi.mpi.process import launcher, process_failures
+from goco_mpi.mpi.process.polling import wait
+from goco_mpi.mpi.process.start import LAUNCH, MPI
 from goco_mpi.protocol.membership import limits
 from goco_mpi.protocol.membership.limits import Phase
 from goco_mpi.protocol.membership.verdicts import ERROR_DELAY_S

@@ -9,23 +9,20 @@ import math
 import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, Protocol, cast
 
 from goco_mpi.errors import DiskError, GocoError, hosts_text
-from goco_mpi.mpi.membership.mailbox import Label, Mailbox
+from goco_mpi.mpi.membership.mailbox import Label
+from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.presence import answers, attend, lock
+from goco_mpi.mpi.membership.shared_tasks import share_tasks
 from goco_mpi.mpi.membership.waiting import LONG_PAUSE_S
-from goco_mpi.mpi.polling import MAX_PAUSE_S, MIN_PAUSE_S, pause
-from goco_mpi.mpi.shared_tasks import share_tasks
+from goco_mpi.mpi.process.polling import MAX_PAUSE_S, MIN_PAUSE_S, pause
 from goco_mpi.pieces.ranks import Failure, Ranks, tried
 from goco_mpi.protocol.membership.attempts import Attempt, Attempts
 from goco_mpi.protocol.membership.limits import Phase
 from goco_mpi.protocol.membership.verdicts import SUSPECT_S
-
-if TYPE_CHECKING:
-    from goco_mpi.mpi.session import Session
-
 
 PAUSE_PER_WAIT = 0.2
 """Part of a wait by which sleeping may prolong it."""
@@ -46,10 +43,33 @@ class Work(enum.Enum):
     LOADING_BY_ROOT = "the same, but the root has all the work, and does not count as slow"
 
 
+class SessionRanks(Protocol):
+    """All ranks of a session, as far as `SomeRanks` needs them. `goco_mpi.mpi.session.Session` is such an object."""
+
+    rank: int
+    size: int
+    members: Members
+
+    @property
+    def absent(self) -> dict[int, str]:
+        """The hosts of the excluded ranks."""
+
+    @property
+    def share_cores(self) -> bool:
+        """Whether the node has fewer cores than ranks."""
+
+    @property
+    def poll_s(self) -> float:
+        """Seconds to sleep between two checks for messages."""
+
+    def in_call(self) -> contextlib.AbstractContextManager[None]:
+        """Mark a collective call that a rank may miss by its end."""
+
+
 class SomeRanks(Ranks):
     """The ranks of a session that are not late, numbered among themselves."""
 
-    def __init__(self, session: Session, late: Mapping[int, float]) -> None:
+    def __init__(self, session: SessionRanks, late: Mapping[int, float]) -> None:
         self._session = session
         self._set_late(late)
 
@@ -79,7 +99,7 @@ class TimelyRanks(SomeRanks):
 
     Parameters
     ----------
-    session : Session
+    session : SessionRanks
     can_spare, late
         See `Attempts`.
     work : Work
@@ -87,7 +107,7 @@ class TimelyRanks(SomeRanks):
 
     def __init__(
         self,
-        session: Session,
+        session: SessionRanks,
         can_spare: Callable[[Collection[int]], bool] = lambda ranks: False,
         late: Mapping[int, float] = Ranks.late,
         work: Work = Work.SET_UP,
@@ -99,7 +119,7 @@ class TimelyRanks(SomeRanks):
         self._is_loading = self._root_reads or work is Work.LOADING
         self._excludes = work is Work.FIRST_LOOK
         self._rules = Attempts(presence.rules, can_spare, late)
-        self._mail = presence.mailbox = presence.mailbox or Mailbox(presence.comm)
+        self._mail = session.members.mailbox
         self._series = self._mail.first_label[0] + 1
         self._begin()
 

@@ -11,7 +11,7 @@ from typing import NoReturn
 from goco_mpi.errors import InputError, SilenceError, hosts_text
 from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.presence import Presence, answers, attend, lock
-from goco_mpi.mpi.polling import MAX_PAUSE_S, MIN_PAUSE_S
+from goco_mpi.mpi.process.polling import MAX_PAUSE_S, MIN_PAUSE_S
 from goco_mpi.protocol.membership.limits import ENDS, VARIABLE, Limit, Phase
 from goco_mpi.protocol.membership.roster import Standing
 from goco_mpi.protocol.membership.verdicts import Decision, Needs, WaitRules

@@ -5,8 +5,8 @@ from typing import Any
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.exchange.allreduce_exchange import AllreduceExchange
 from goco_mpi.mpi.membership.members import Members
-from goco_mpi.mpi.polling import waitsome_until
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process.polling import waitsome_until
+from goco_mpi.mpi.process.start import MPI
 
 
 class AllreduceTransport:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from goco_mpi.core.methods import State, WorkerContext
 from goco_mpi.core.rounds import RankRounds
 from goco_mpi.linear.remaining_error import Assessment
-from goco_mpi.mpi.large_messages import broadcast
+from goco_mpi.mpi.membership.large_messages import broadcast
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.outcome import SOLVER_ENDS
 from goco_mpi.run.finish import Evaluation, RankEnd, best_place

@@ -14,8 +14,8 @@ from goco_mpi.core.exchange.wait_policy import message_deadline
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.run.gossip.gossip_transport import FaultTolerantTransport, GossipTransport
 from goco_mpi.run.gossip.graph_communicator import peers_of, survives_failures

@@ -32,9 +32,9 @@ from goco_mpi.errors import InputError
 from goco_mpi.linear.refit import Tested
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment
 from goco_mpi.mpi.membership.presence import answers
+from goco_mpi.mpi.process.start import thread_advice
 from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import thread_advice
 from goco_mpi.protocol.deadline import INTERRUPT_S, TIME_SLICES_S, Deadline
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.checkpoint_files import CompleteCheckpoint

@@ -13,9 +13,9 @@ from goco_mpi.core.exchange.gossip_exchange import GossipExchange, Neighbor
 from goco_mpi.core.exchange.messages import HEADER_SIZE, SendBuffer
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.presence import abandoned
-from goco_mpi.mpi.polling import waitsome_until
-from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process.polling import waitsome_until
+from goco_mpi.mpi.process.process_failures import FailedRanks, is_process_failure
+from goco_mpi.mpi.process.start import MPI
 
 TAG = 2
 """The lower tags are those of `goco_mpi.mpi.broadcast_transport`, which may have the same communicator."""

@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from goco_mpi.config.layout import Layout
 from goco_mpi.errors import GocoError
 from goco_mpi.mpi.membership.presence import answers
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
 
 
 @contextlib.contextmanager

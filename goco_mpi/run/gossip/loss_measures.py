@@ -13,8 +13,8 @@ from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.step_size import noisy_curvature
 from goco_mpi.data.standardize import ordered_sum
 from goco_mpi.linear import objectives
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.run.setup import RankInput
 

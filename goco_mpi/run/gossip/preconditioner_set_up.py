@@ -16,8 +16,8 @@ from goco_mpi.errors import InputError
 from goco_mpi.exact_sums.driver import ANSWER_EVERY_S, SumDriver
 from goco_mpi.linear.problem import Problem
 from goco_mpi.mpi.membership.members import Members
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.pieces.sums import Computation, Sum, Sums, agreed
 from goco_mpi.protocol.actions import ComputePiece

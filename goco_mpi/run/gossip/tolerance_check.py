@@ -16,8 +16,8 @@ from goco_mpi.core.rounds import RankRounds
 from goco_mpi.linear.problem import Problem
 from goco_mpi.linear.remaining_error import LossChecks
 from goco_mpi.mpi.membership.mailbox import Mailbox
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.attendance import LONG_GAP, MIN_GAP
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer

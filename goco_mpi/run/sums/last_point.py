@@ -3,7 +3,7 @@
 from collections import defaultdict
 
 from goco_mpi.linear.solvers.solver_run import Moment, SolverRun
-from goco_mpi.mpi.large_messages import broadcast
+from goco_mpi.mpi.membership.large_messages import broadcast
 from goco_mpi.mpi.session import Session
 
 

@@ -15,8 +15,8 @@ from goco_mpi.exact_sums.rules.sum_rounds import SumRounds
 from goco_mpi.linear.covariance import Covariance
 from goco_mpi.linear.objectives.features import nbytes
 from goco_mpi.linear.solvers.solver_run import SolverRun
-from goco_mpi.mpi.large_messages import broadcast
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.membership.large_messages import broadcast
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.protocol.actions import ComputePiece
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer

@@ -13,11 +13,11 @@ from pathlib import Path
 
 from goco_mpi.compute import threads
 from goco_mpi.errors import InputError
-from goco_mpi.mpi import rank_process
-from goco_mpi.mpi.cores import RANKS_PER_NODE
-from goco_mpi.mpi.cores import node_cores as node_cores
-from goco_mpi.mpi.cores import openmp_binds as openmp_binds
-from goco_mpi.mpi.cores import usable_cores as usable_cores
+from goco_mpi.mpi.process import rank_process
+from goco_mpi.mpi.process.cores import RANKS_PER_NODE
+from goco_mpi.mpi.process.cores import node_cores as node_cores
+from goco_mpi.mpi.process.cores import openmp_binds as openmp_binds
+from goco_mpi.mpi.process.cores import usable_cores as usable_cores
 
 OPEN_MPI = "Open MPI mpiexec"
 SLURM_SHELL = "a shell of srun"
@@ -219,7 +219,7 @@ def _threads_in(variable: str) -> int:
 def undo_openmp_binding() -> None:
     """Give this rank its cores back, if OpenMP has bound it to some of them."""
     if openmp_binds():
-        from goco_mpi.mpi import binding
+        from goco_mpi.mpi.process import binding
 
         binding.undo_openmp()
 

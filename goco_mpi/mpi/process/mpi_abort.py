@@ -7,8 +7,8 @@ import sys
 import time
 from typing import NoReturn
 
-from goco_mpi.mpi import launcher
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process import launcher
+from goco_mpi.mpi.process.start import MPI
 
 READ_LIMIT_S = 5.0
 """Longest wait for the launcher to read the error output of this rank. An abort discards what it has not read."""

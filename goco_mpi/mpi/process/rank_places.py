@@ -5,7 +5,7 @@ Each such call waits until a slow rank runs again.
 
 from collections import Counter
 
-from goco_mpi.mpi.start import LAUNCH, MPI, world_size
+from goco_mpi.mpi.process.start import LAUNCH, MPI, world_size
 
 ENTRY_BYTES = MPI.MAX_PROCESSOR_NAME + 16
 """Room for the launcher's number of ranks on a node, and for the name of that node."""

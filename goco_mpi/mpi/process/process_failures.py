@@ -7,9 +7,9 @@ import contextlib
 from collections.abc import Collection, Iterator
 
 from goco_mpi.errors import ranks_text
-from goco_mpi.mpi import launcher
-from goco_mpi.mpi.membership.mpi_abort import exit_delay_s, exit_if_aborted, pass_on_alarms
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process import launcher
+from goco_mpi.mpi.process.mpi_abort import exit_delay_s, exit_if_aborted, pass_on_alarms
+from goco_mpi.mpi.process.start import MPI
 
 ABORT_DELAY_S = 1.5
 """Time that the first remaining rank has to print its message and end the job, before others do the same."""

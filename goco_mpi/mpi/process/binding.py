@@ -15,7 +15,7 @@ from typing import Any
 
 from goco_mpi import _CORES_AT_IMPORT
 from goco_mpi.compute import threads
-from goco_mpi.mpi.cores import cores_of, listed_cores, openmp_binds
+from goco_mpi.mpi.process.cores import cores_of, listed_cores, openmp_binds
 
 Cores = frozenset[int]
 

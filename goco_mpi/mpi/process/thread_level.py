@@ -2,7 +2,7 @@
 
 import os
 
-from goco_mpi.mpi.launcher import THREAD_LEVELS
+from goco_mpi.mpi.process.launcher import THREAD_LEVELS
 
 UNBOUND_MVAPICH = {"MV2_ENABLE_AFFINITY": "0", "MVP_ENABLE_AFFINITY": "0"}
 """Without these, MVAPICH 2 and 3 bind a rank to one core in MPI_Init, and then only provide the level single."""

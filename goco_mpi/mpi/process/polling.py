@@ -8,8 +8,8 @@ import math
 import os
 import time
 
-from goco_mpi.mpi.membership.mpi_abort import exit_if_aborted
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.process.mpi_abort import exit_if_aborted
+from goco_mpi.mpi.process.start import MPI
 
 YIELD_S = 50 * 50e-6
 """Tests that would sleep for so long together only yield the core instead.

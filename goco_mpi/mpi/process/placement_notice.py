@@ -6,8 +6,8 @@ import sys
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from goco_mpi.mpi.cores import RANKS_PER_NODE, node_cores, openmp_binds, usable_cores
-from goco_mpi.mpi.launcher import chosen_threads
+from goco_mpi.mpi.process.cores import RANKS_PER_NODE, node_cores, openmp_binds, usable_cores
+from goco_mpi.mpi.process.launcher import chosen_threads
 
 
 @functools.cache

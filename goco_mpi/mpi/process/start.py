@@ -12,8 +12,8 @@ import warnings
 from pathlib import Path
 
 from goco_mpi.errors import InputError
-from goco_mpi.mpi import launcher, rank_process
-from goco_mpi.mpi.cores import cores_of
+from goco_mpi.mpi.process import launcher, rank_process
+from goco_mpi.mpi.process.cores import cores_of
 
 LAUNCH = launcher.inspect()
 THREADS = launcher.choose_threads(LAUNCH)  # before mpi4py or anything else imports numpy
@@ -62,7 +62,7 @@ def _start_mpi() -> str | None:
         warnings.simplefilter("ignore", RuntimeWarning)
         MPI.Init_thread(_level_number(level))
     if cores_of(0) != cores:
-        from goco_mpi.mpi import binding
+        from goco_mpi.mpi.process import binding
 
         binding.return_to(cores)
     return level
@@ -70,8 +70,8 @@ def _start_mpi() -> str | None:
 
 def _unbind_mvapich() -> None:
     """Keep MVAPICH from binding this rank, unless the user has chosen; or undo that if the program has started MPI."""
-    from goco_mpi.mpi import binding
-    from goco_mpi.mpi.thread_level import UNBOUND_MVAPICH
+    from goco_mpi.mpi.process import binding
+    from goco_mpi.mpi.process.thread_level import UNBOUND_MVAPICH
 
     if not MPI.Is_initialized():
         if not UNBOUND_MVAPICH.keys() & os.environ.keys():
@@ -89,7 +89,7 @@ def thread_advice(needed: str) -> str:
     """Return why MPI lacks a thread level, such as ``multiple``, and what to do; an empty text if it has that level."""
     if (number := MPI.Query_thread()) >= _level_number(needed):
         return ""
-    from goco_mpi.mpi.thread_level import advice
+    from goco_mpi.mpi.process.thread_level import advice
 
     provided = next(name for name in launcher.THREAD_LEVELS if _level_number(name) == number)
     return advice(library(), provided, REQUESTED_LEVEL, needed)
