@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from benchmarks.measuring import Setup
-from goco_mpi.cli import launcher_option
+from goco_mpi.cli.sweep import launcher_words
 from goco_mpi.errors import GocoError
 
 BENCHMARKS = (
@@ -77,7 +77,7 @@ def main() -> int:
         parser.error(f"there is no benchmark {min(unknown)!r}. Known: {known}")
     try:
         setup = Setup(
-            mpiexec=tuple(launcher_option.words(options.mpiexec)),
+            mpiexec=tuple(launcher_words(options.mpiexec)),
             n_ranks=options.ranks,
             against=options.against,
             a9a=options.a9a,

@@ -18,7 +18,7 @@ from benchmarks.measuring import Row, Setup, figure
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.linear import objectives
 from goco_mpi.linear.objectives import Objective, WeightedRows
-from goco_mpi.record import hardware
+from goco_mpi.record import memory
 
 Array = NDArray[np.float64]
 
@@ -56,7 +56,7 @@ def dense(repeats: int, against: str, dtype: str = "float64", nbytes: int | None
     nbytes : int, optional
         Of the features in float64 (default: ten times the last cache).
     """
-    nbytes = 10 * (hardware.cache_bytes(3) or LAST_CACHE_BYTES) if nbytes is None else nbytes
+    nbytes = 10 * (memory.cache_bytes(3) or LAST_CACHE_BYTES) if nbytes is None else nbytes
     wide = _rows(nbytes // (8 * N_FEATURES))
     rows = WeightedRows(wide.features.astype(dtype, copy=False), wide.targets, wide.weights, wide.l2_weight)
     params, objective = np.linspace(-1.0, 1.0, N_FEATURES), _objective("least_squares", N_FEATURES)
@@ -138,7 +138,7 @@ def _exhaust(local: ModelObjective, params: Array, out: Array) -> None:
 
 
 def _objective(kind: str, n_features: int) -> Objective:
-    return objectives.build(kind, n_features, L2, 2, hardware.block_bytes(hardware.cache_bytes(2)))
+    return objectives.build(kind, n_features, L2, 2, memory.block_bytes(memory.cache_bytes(2)))
 
 
 def _rows(n_rows: int) -> WeightedRows:

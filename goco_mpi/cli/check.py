@@ -16,10 +16,9 @@ from goco_mpi.pieces.ranks import Ranks
 if TYPE_CHECKING:
     from goco_mpi.config.layout import Layout
     from goco_mpi.config.schema import RunConfig
-    from goco_mpi.data.extent import Extent
     from goco_mpi.data.peak_memory import PeakMemory
     from goco_mpi.data.run_samples import RunSamples
-    from goco_mpi.data.source import Source
+    from goco_mpi.data.source import Extent, Source
 
 MIB = 2**20
 MIN_GROWTH = 1.1

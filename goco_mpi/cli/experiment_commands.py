@@ -35,10 +35,10 @@ def print_result(out: Path) -> None:
     """Print the result in a run directory in one line, and how to go on."""
     from goco_mpi.record.checkpoint_files import directory_of, newest_number
     from goco_mpi.record.outcome import strength_of
-    from goco_mpi.record.problems import absence_text, approximation_text, left_out_text, refit_text
     from goco_mpi.record.result_table import absent_ranks
     from goco_mpi.record.run_directory import log_loss_text, read_run
     from goco_mpi.record.slow_ranks import slow_text
+    from goco_mpi.record.verdict import absence_text, approximation_text, left_out_text, refit_text
 
     run = read_run(out)
     config, result, round_ = run.run["config"], run.run["result"], int(run.history["round"][-1])

@@ -16,8 +16,7 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.tables.arrays import of_numpy, texts, where
 from goco_mpi.errors import InputError, RunError
-from goco_mpi.record.output_file import FileKind
-from goco_mpi.record.spreadsheet_text import FORMULA
+from goco_mpi.record.output_file import FORMULA, FileKind
 
 _MONTH = r"jan|feb|m[aä]r|apr|ma[iy]|jun|jul|aug|sep|o[ck]t|nov|de[cz]"
 _CONVERTED = re.compile(

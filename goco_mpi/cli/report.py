@@ -154,8 +154,8 @@ def _compare_sizes(options: argparse.Namespace) -> int:
 def _write_coefficients(options: argparse.Namespace) -> None:
     from goco_mpi.cli.prediction_files import Output
     from goco_mpi.record.fit_directory import is_fit
-    from goco_mpi.record.problems import approximation_text
     from goco_mpi.record.run_directory import read_run
+    from goco_mpi.record.verdict import approximation_text
     from goco_mpi.report import coefficients
 
     (directory,) = options.runs

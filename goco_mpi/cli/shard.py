@@ -18,8 +18,7 @@ def run(options: argparse.Namespace) -> int:
 
     from goco_mpi.config.reading import data_keys, parse_config
     from goco_mpi.data.decisions import decided_for_store
-    from goco_mpi.data.store_listing import STORE
-    from goco_mpi.data.store_writer import make_store
+    from goco_mpi.data.store_writer import STORE, make_store
     from goco_mpi.record.software import software
 
     data = {key: getattr(options, key) for key in KEYS if getattr(options, key) is not None}

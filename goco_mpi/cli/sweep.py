@@ -2,9 +2,11 @@
 
 import argparse
 import os
+import shlex
+import sys
+from pathlib import Path
 
-from goco_mpi.cli import launcher_option
-from goco_mpi.errors import RunError, check_range, shell_word
+from goco_mpi.errors import InputError, RunError, check_range, shell_word
 
 
 def run(options: argparse.Namespace) -> int:
@@ -48,10 +50,37 @@ def run(options: argparse.Namespace) -> int:
     if options.collect:
         n_failed, n_runs = collect_sweep(sweep, out, report)
     else:
-        n_failed = run_sweep(sweep, out, jobs, launcher_option.words(options.mpiexec), report)
+        n_failed = run_sweep(sweep, out, jobs, launcher_words(options.mpiexec), report)
     report(f"table in {out / RESULTS}; to compare the variants: goco report {shell_word(out)}")
     if sweep.scaling or scaling_sizes(out, sweep):
         report(f"to compare the numbers of nodes: goco report {shell_word(out)} --scaling")
     if n_failed:
         raise RunError(f"{n_failed} of {n_runs} runs failed. The reasons are in {out / RESULTS}.")
     return 0
+
+
+def launcher_words(given: str | None) -> list[str]:
+    """Split the command of ``--mpiexec``. The default is the launcher next to this Python, or else the one in PATH.
+
+    Raises
+    ------
+    InputError
+        If the command is empty or has unbalanced quotes.
+
+    Examples
+    --------
+    >>> launcher_words("/site/mpiexec --with-ft ulfm")
+    ['/site/mpiexec', '--with-ft', 'ulfm']
+    """
+    if given is None:
+        installed = Path(sys.executable).with_name("mpiexec")  # from an MPI wheel
+        return [str(installed) if installed.exists() else "mpiexec"]
+    try:
+        found = shlex.split(given)
+    except ValueError as error:
+        raise InputError(f"--mpiexec must be a command in shell syntax. Got {given!r}: {error}.") from None
+    if not found:
+        raise InputError(
+            "--mpiexec must be a command. Got an empty one. Name the launcher of your MPI, or leave it out."
+        )
+    return found

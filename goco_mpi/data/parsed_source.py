@@ -17,11 +17,10 @@ from numpy.typing import NDArray
 
 from goco_mpi.compute import threads
 from goco_mpi.data.block_source import BlockSource
-from goco_mpi.data.extent import Extent
 from goco_mpi.data.files.block_files import Block, BlockFiles, WrongCutError
 from goco_mpi.data.read_rows import ranges
 from goco_mpi.data.row_numbers import Rows, are_close, as_slice, count, select
-from goco_mpi.data.source import Values
+from goco_mpi.data.source import Extent, Values
 from goco_mpi.data.tasks import RESULTS_AHEAD, Progress, in_lanes, in_order
 from goco_mpi.errors import InputError
 from goco_mpi.pieces.ranks import Ranks, equal_part

@@ -7,11 +7,10 @@ from typing import NamedTuple
 
 from goco_mpi.compute import threads
 from goco_mpi.config.layout import Layout
-from goco_mpi.data.extent import Extent
 from goco_mpi.data.parsed_source import ParsedSource
 from goco_mpi.data.row_size import RowSize, sampled_size
 from goco_mpi.data.run_samples import RunSamples
-from goco_mpi.data.source import Source
+from goco_mpi.data.source import Extent, Source
 from goco_mpi.data.split import PARTITIONS_BY_TARGET
 from goco_mpi.linear.solvers.hessian_plan import WORK_PER_PARAMETER, head_size
 from goco_mpi.linear.solvers.step_history import StepHistory

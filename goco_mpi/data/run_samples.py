@@ -36,7 +36,7 @@ from goco_mpi.linear.preparation import Preparation
 from goco_mpi.linear.scores import best_intercept
 from goco_mpi.linear.without_events import is_unbounded, value_counts
 from goco_mpi.pieces.ranks import Ranks
-from goco_mpi.record import hardware, memory
+from goco_mpi.record import memory
 
 if TYPE_CHECKING:
     from goco_mpi.data.tables.encoding import Encoding
@@ -247,7 +247,7 @@ def divide(config: RunConfig, source: Source, group: Ranks) -> RunSamples:
     memory.check_model(source.n_features, n_outputs, memory.VECTORS_OF_RUN, group.gather)
     l2 = _default_l2(config, source, total_weight) if model.l2 is None else model.l2
     loss = objectives.LinearLoss(kind, l2, model.l1, model.positive, n_classes, model.options)
-    objective = loss.objective(source.n_features, config.data.intercept, hardware.block_bytes(hardware.cache_bytes(2)))
+    objective = loss.objective(source.n_features, config.data.intercept, memory.block_bytes(memory.cache_bytes(2)))
     objective.unit_weight = 1.0 / total_weight
     if source.has_offsets:
         _check_offsets(objective, source)

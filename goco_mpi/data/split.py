@@ -28,7 +28,7 @@ from goco_mpi.data.row_numbers import (
     select,
 )
 from goco_mpi.errors import InputError
-from goco_mpi.linear.paths.key_ranges import cuts_at, places_of
+from goco_mpi.linear.paths.folds import cuts_at, places_of
 from goco_mpi.pieces.ranks import Ranks, equal_part
 from goco_mpi.pieces.sums import Computation, computed_alone
 

@@ -1,8 +1,11 @@
 """Writing a shard store from any source, with a few blocks of rows in memory."""
 
+import contextlib
 import errno
 import itertools
+import json
 import os
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -13,15 +16,16 @@ from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.config.store_manifest import SCHEMA_VERSION, Manifest, write_manifest
+from goco_mpi.config.store_manifest import MANIFEST, SCHEMA_VERSION, Manifest, write_manifest
 from goco_mpi.data import store_format
+from goco_mpi.data import store_format as names
 from goco_mpi.data.readers import open_source
 from goco_mpi.data.source import Source, Values
 from goco_mpi.data.split import PARTITIONS_BY_TARGET, split, train_test_by_keys
 from goco_mpi.data.standardize import from_moments
-from goco_mpi.data.store_listing import STORE
 from goco_mpi.errors import RunError
 from goco_mpi.pieces.ranks import Ranks
+from goco_mpi.record.own_files import DirectoryKind
 
 Progress = Callable[[str, int, int], None]
 
@@ -29,6 +33,10 @@ BLOCK_BYTES = 32 << 20
 """Features that are read at a time."""
 MAX_LABELS = 4096
 """Targets with more different values are not recorded as class labels."""
+
+_ALWAYS = (names.TARGETS, names.SCALING, names.CHUNKS)
+_CSR = (names.DATA, names.INDICES, names.INDPTR)
+_OPTIONAL = (names.ENCODING, names.WEIGHTS, names.OFFSETS, names.FOLD_KEYS)
 
 
 def make_store(
@@ -342,3 +350,34 @@ class _Moments:
 
 def _starts(sizes: NDArray[np.int64]) -> NDArray[np.int64]:
     return np.append(0, np.cumsum(sizes)[:-1])
+
+
+# --- the list of the files in a store ---
+
+
+def _listed(manifest: Path, out: Path) -> list[str] | None:
+    try:
+        content = json.loads(manifest.read_bytes())
+    except ValueError, RecursionError:
+        return _of_damaged_manifest(out)
+    match content:
+        case {"schema_version": int(), "files": {names.CHUNKS: _}}:
+            return list(content["files"])
+    return None
+
+
+def _of_damaged_manifest(out: Path) -> list[str] | None:
+    """Return the files that every store has, if the chunks show that the directory is one."""
+    with contextlib.suppress(OSError, ValueError):
+        if np.lib.format.open_memmap(out / names.CHUNKS, "r").dtype == names.CHUNK:
+            return [*_ALWAYS, *(_CSR if (out / names.INDPTR).exists() else [names.FEATURES])]
+    return None
+
+
+STORE = DirectoryKind(
+    name="shard store",
+    option="OUT",
+    marker=MANIFEST,
+    pattern="|".join(map(re.escape, (MANIFEST, names.FEATURES, *_ALWAYS, *_CSR, *_OPTIONAL))),
+    listed=_listed,
+)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 import numpy as np
 
 from goco_mpi.compute import threads
-from goco_mpi.compute.abandoning import while_needed
+from goco_mpi.compute.threads import while_needed
 from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import InputError, RunError, SilenceError, hosts_text, ranks_text
 from goco_mpi.mpi.membership.presence import attend

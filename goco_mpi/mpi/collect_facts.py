@@ -22,7 +22,7 @@ from goco_mpi.mpi.process.cores import cores_of, numa_domains
 from goco_mpi.mpi.process.polling import waitsome_until
 from goco_mpi.mpi.process.start import LAUNCH, MPI, library, mpi4py, thread_advice
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.stop import scheduler_end
+from goco_mpi.mpi.stop import stop_requests
 
 TAG = 2
 ANSWER_TIMEOUT_S = 60.0
@@ -59,7 +59,7 @@ def collect(session: Session, out: Path, expected_ranks: int | None, margin_s: f
         If a rank does not answer its neighbour.
     """
     now = time.time()
-    end = scheduler_end.job_end(os.environ, now)
+    end = stop_requests.job_end(os.environ, now)
     if launcher.openmp_binds():  # as in a fit; the import takes a second
         importlib.import_module("sklearn")
     launcher.use_cores()
@@ -97,7 +97,7 @@ def collect(session: Session, out: Path, expected_ranks: int | None, margin_s: f
         parent=str(parent),
         write_error=write_error,
         hosts_without_access=hosts_without_access,
-        batch=any(name in os.environ for name in scheduler_end.JOB_VARIABLES),
+        batch=any(name in os.environ for name in stop_requests.JOB_VARIABLES),
         left_s=None if end is None else end - now,
         margin_s=margin_s,
         links=[link for measured in all_links for link in measured],

@@ -20,8 +20,7 @@ from goco_mpi.mpi.membership.presence import absent, answers, hosts_of, job_rank
 from goco_mpi.mpi.membership.timely_ranks import TimelyRanks, Work
 from goco_mpi.mpi.membership.waiting import exclusion_error, limit_of_environment
 from goco_mpi.mpi.process import launcher, process_failures, rank_process
-from goco_mpi.mpi.process.placement_notice import warn_of_placement
-from goco_mpi.mpi.process.rank_places import RankPlaces
+from goco_mpi.mpi.process.rank_places import RankPlaces, warn_of_placement
 from goco_mpi.mpi.process.start import LAUNCH, MPI, ROOT_ERROR_GRACE_S, check_job_size, library, world_size
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.protocol.membership import limits

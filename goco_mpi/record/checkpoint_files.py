@@ -39,7 +39,7 @@ from numpy.typing import NDArray
 
 import goco_mpi
 from goco_mpi.config.data_source import NO_PATHS
-from goco_mpi.config.schema import NODE_KEYS, RunConfig, to_dict
+from goco_mpi.config.schema import NODE_KEYS, CheckpointConfig, RunConfig, to_dict
 from goco_mpi.core.methods import method_class
 from goco_mpi.errors import DISK_FAULTS, InputError
 from goco_mpi.protocol import attendance
@@ -78,6 +78,8 @@ _PREFIX = "checkpoint-"
 _COMPLETE = "complete.json"
 _STATE = "state"
 _HEADER = "header"
+
+DEFAULT_PERIOD_S = 300.0
 
 
 class DamagedError(Exception):
@@ -652,3 +654,8 @@ def number_of(path: Path) -> int:
 def checkpoint_paths(directory: Path) -> list[Path]:
     """Return the checkpoints of a directory, complete or not, oldest first."""
     return sorted(path for path in directory.glob(f"{_PREFIX}*") if re.fullmatch(f"{_PREFIX}[0-9]{{8,}}", path.name))
+
+
+def periods_of(config: RunConfig) -> CheckpointConfig:
+    """Return when a run with a directory writes its checkpoints."""
+    return CheckpointConfig(every_s=DEFAULT_PERIOD_S) if config.checkpoint == CheckpointConfig() else config.checkpoint

@@ -6,6 +6,7 @@ It replaces only an empty file, or one whose content shows that goco has written
 import contextlib
 import errno
 import os
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,6 +14,9 @@ from typing import BinaryIO
 
 from goco_mpi.errors import InputError
 from goco_mpi.record.atomic_files import atomic_file, resolve, write_trial
+
+FORMULA = re.compile(r"(?!\s*[-+][0-9.]*([0-9][eE][-+]?[0-9]+)?\Z)(\s*[-+=@]|[\t\r])")
+"""The beginning of text that a spreadsheet evaluates. A number with a sign is no formula."""
 
 
 @dataclass(frozen=True)
@@ -84,3 +88,22 @@ class FileKind:
             yield
         except OSError as error:
             raise InputError(f"{self.option} {str(path)!r} cannot be written: {error.strerror}.") from None
+
+
+# --- text in a CSV file, which a spreadsheet must not evaluate ---
+
+
+def marked(text: str) -> str:
+    """Return text with a ' before it if it looks like a formula, so that `unmarked` restores it.
+
+    Examples
+    --------
+    >>> marked("+momentum"), marked("-1"), unmarked(marked("'+a"))
+    ("'+momentum", '-1', "'+a")
+    """
+    return "'" + text if FORMULA.match(text.lstrip("'")) else text
+
+
+def unmarked(text: str) -> str:
+    """Return the text that was `marked`."""
+    return text.removeprefix("'") if FORMULA.match(text.lstrip("'")) else text

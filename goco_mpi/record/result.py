@@ -123,9 +123,8 @@ def result_of(
     ``record`` is the table ``result`` of a run directory. With ``needs_goal``, a goal that was missed is no success.
     """
     from goco_mpi.record.endings import ASKED_TO_STOP
-    from goco_mpi.record.problems import absence_text, left_out_text
     from goco_mpi.record.result_table import result_table
-    from goco_mpi.record.verdict import has_diverged, is_proven, verdict_of
+    from goco_mpi.record.verdict import absence_text, has_diverged, is_proven, left_out_text, verdict_of
 
     facts = record or result_table(config, outcome)
     verdict = verdict_of(config, facts)
@@ -177,7 +176,7 @@ def result_of(
 
 def after_loss(result: Result, later: "Outcome") -> Result:
     """Return a result with the ranks of a later outcome, which lacks shards and so cannot judge the parameters."""
-    from goco_mpi.record.problems import absence_text
+    from goco_mpi.record.verdict import absence_text
 
     since = {rank: host for rank, host in later.absent.items() if rank not in result.absent}
     message = f"{result.message} {absence_text(since, None)}".rstrip()

@@ -13,8 +13,8 @@ import numpy as np
 from goco_mpi.config.compatibility import with_ranks
 from goco_mpi.config.readable_config import readable_config
 from goco_mpi.errors import InputError, shell_word
+from goco_mpi.record.output_file import unmarked
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run
-from goco_mpi.record.spreadsheet_text import unmarked
 from goco_mpi.report.curves import History, cost_to, is_upper_bound, measure, progress_of, relative
 from goco_mpi.report.scaling import drop_derived_keys, keys_of_all_seeds, slowness_of
 from goco_mpi.report.scaling_notes import is_padded

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 
 from goco_mpi.errors import ranks_text, shell_word
 from goco_mpi.record.endings import STOPPED_EARLY
-from goco_mpi.record.problems import absence_text
 from goco_mpi.record.result_table import absent_ranks
+from goco_mpi.record.verdict import absence_text
 from goco_mpi.report.curves import cost_to, is_upper_bound, percent, progress_of
 from goco_mpi.report.findings.convergence import progress
 from goco_mpi.report.findings.overfitting import overfitting, sentence

@@ -3,8 +3,8 @@
 from statistics import median
 
 from goco_mpi.record.loop_directory import OWN_DATA_ADVICE, LoopRecord, low_count_text
-from goco_mpi.record.problems import absence_text
 from goco_mpi.record.result_table import absent_ranks
+from goco_mpi.record.verdict import absence_text
 from goco_mpi.report.console import table_console
 
 MIN_COST = 0.02

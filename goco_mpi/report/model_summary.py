@@ -9,8 +9,8 @@ import numpy as np
 
 from goco_mpi.linear.objectives import is_regression
 from goco_mpi.record.data_identity import identity_in
-from goco_mpi.record.problems import approximation_text, refit_text
 from goco_mpi.record.run_directory import PREPARATION, RunRecord, log_loss_text
+from goco_mpi.record.verdict import approximation_text, refit_text
 from goco_mpi.report.console import printable
 
 PENALTIES = ("l2", "l1")

@@ -22,10 +22,10 @@ from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.core import mixing, mixing_matrix
 from goco_mpi.errors import InputError
 from goco_mpi.record.events import Events
-from goco_mpi.record.gradient_seconds import mean_gradient_s
 from goco_mpi.record.host_shares import recorded_layout
 from goco_mpi.record.result_table import has_nearly_converged
 from goco_mpi.record.run_directory import RunRecord, read_run, read_tables
+from goco_mpi.record.slow_ranks import mean_gradient_s
 from goco_mpi.report import activity, message_ages, standby_work
 from goco_mpi.report.activity import SLOW_GRADIENT_RATIO, Activity
 from goco_mpi.report.curves import follows_missing_rows, measure, progress_of

@@ -21,9 +21,9 @@ from goco_mpi.core.exchange.allreduce_exchange import N_STATUS_NUMBERS
 from goco_mpi.core.exchange.messages import HEADER_SIZE
 from goco_mpi.errors import InputError
 from goco_mpi.record.events import NONE, Events
-from goco_mpi.record.gradient_seconds import mean_gradient_s
 from goco_mpi.record.host_shares import recorded_layout
 from goco_mpi.record.run_directory import RunRecord, read_params, read_run, read_tables
+from goco_mpi.record.slow_ranks import mean_gradient_s
 
 MIN_GRADIENT_S = 1e-9
 LATENCY_PERCENTILE = 25.0

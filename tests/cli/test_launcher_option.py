@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from goco_mpi.cli import launcher_option
 from goco_mpi.cli.main import main
+from goco_mpi.cli.sweep import launcher_words
 
 
 @pytest.mark.parametrize("given", ["'", "", " "])
@@ -25,6 +25,6 @@ def test_launcher_next_to_python_is_the_default(tmp_path: Path, monkeypatch: pyt
     directory = tmp_path / "with a space"
     directory.mkdir()
     monkeypatch.setattr(sys, "executable", str(directory / "python"))
-    assert launcher_option.words(None) == ["mpiexec"]
+    assert launcher_words(None) == ["mpiexec"]
     (directory / "mpiexec").touch()
-    assert launcher_option.words(None) == [str(directory / "mpiexec")]
+    assert launcher_words(None) == [str(directory / "mpiexec")]

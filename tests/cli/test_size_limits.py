@@ -16,7 +16,7 @@ from goco_mpi.config.reading import parse_config, recorded_config
 from goco_mpi.config.schema import to_dict
 from goco_mpi.config.size_limits import MAX_MEMBERS, MAX_NAME_LENGTH, MAX_NESTING, MAX_SHARDS, MAX_SIMULATED_RANKS
 from goco_mpi.config.toml_text import parse_toml
-from goco_mpi.data.tables import cell_sizes
+from goco_mpi.data.tables import cells
 from goco_mpi.errors import InputError
 
 JOB = """rounds = 2
@@ -123,7 +123,7 @@ def frame(cell="a"):
 @pytest.mark.parametrize("suffix", ["csv", "parquet"])
 @pytest.mark.parametrize("word", ["ww", "w,"])
 def test_every_command_refuses_a_long_cell(refusal, suffix, word, monkeypatch):
-    monkeypatch.setattr(cell_sizes, "MAX_CELL_BYTES", 1 << 20)
+    monkeypatch.setattr(cells, "MAX_CELL_BYTES", 1 << 20)
     for name, cell in (("good", "a"), ("long", word * (1 + (1 << 19)))):
         getattr(frame(cell), f"to_{suffix}")(f"{name}.{suffix}", index=False)
     Path("t.toml").write_text(f'data = {{source = "good.{suffix}", target = "y"}}\nmodel.kind = "least_squares"')
@@ -144,17 +144,17 @@ def test_every_command_refuses_a_long_cell(refusal, suffix, word, monkeypatch):
 
 @pytest.mark.parametrize("n_before", range(12))
 def test_raw_text_is_refused_exactly_beyond_the_limit(n_before, monkeypatch):
-    monkeypatch.setattr(cell_sizes, "MAX_CELL_BYTES", 5)
-    cell_sizes.check_text("It", b"\n" * n_before + b"wwwww,wwwww", b",")
+    monkeypatch.setattr(cells, "MAX_CELL_BYTES", 5)
+    cells.check_text("It", b"\n" * n_before + b"wwwww,wwwww", b",")
     with pytest.raises(InputError, match=f"Line {n_before + 1} "):
-        cell_sizes.check_text("It", b"\n" * n_before + b"wwwwww,", b",")
+        cells.check_text("It", b"\n" * n_before + b"wwwwww,", b",")
 
 
 @pytest.mark.parametrize(
     "kind", [pa.string(), pa.large_string(), pa.string_view(), pa.dictionary(pa.int8(), pa.string())]
 )
 def test_a_frame_with_a_long_cell_is_refused(kind, monkeypatch):
-    monkeypatch.setattr(cell_sizes, "MAX_CELL_BYTES", 100)
+    monkeypatch.setattr(cells, "MAX_CELL_BYTES", 100)
     rows = pa.table({"c": pa.array(["a", "b", None, "w" * 100] * 20 + ["w" * 101], kind)})
     with pytest.raises(InputError, match="has one of 101 bytes"):
         goco_mpi.Ridge().fit(rows, np.arange(81.0))

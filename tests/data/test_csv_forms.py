@@ -18,7 +18,7 @@ from goco_mpi.data import readers, tasks
 from goco_mpi.data.files import text_files
 from goco_mpi.data.read_rows import read_features, read_values
 from goco_mpi.data.readers.tables import TableSource
-from goco_mpi.data.tables import csv_files, csv_layout, wide_text
+from goco_mpi.data.tables import csv_files, csv_layout, plain_text
 from goco_mpi.errors import InputError
 
 NAMES = ["size", "day", "city", "target"]
@@ -163,7 +163,7 @@ def test_all_ranks_refuse_with_the_cause(tmp_path, monkeypatch, content, cause):
 
 
 def test_wide_text_gives_the_same_samples(tmp_path, monkeypatch):
-    monkeypatch.setattr(wide_text, "MIN_COLUMNS", 2)
+    monkeypatch.setattr(plain_text, "MIN_WIDE_COLUMNS", 2)
     monkeypatch.delattr(csv_files.pyarrow.csv, "read_csv")
     assert_clean(source=written(tmp_path, saved(delimiter=";", gap="NA", lineterminator="\r\n")))
 

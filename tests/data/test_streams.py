@@ -13,7 +13,7 @@ from goco_mpi.compute import threads
 from goco_mpi.config.data_keys import WITHOUT_LOOK
 from goco_mpi.config.toml_text import inline
 from goco_mpi.data.files import text_files
-from goco_mpi.data.files.unpacking import unpacked_chunks
+from goco_mpi.data.files.decoding import unpacked_chunks
 from goco_mpi.data.input_file import InputFile
 from goco_mpi.data.tasks import in_lanes
 from goco_mpi.errors import InputError

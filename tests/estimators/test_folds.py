@@ -9,8 +9,7 @@ from sklearn.metrics import roc_auc_score
 from sklearn.model_selection import GroupKFold, KFold, TimeSeriesSplit
 
 import goco_mpi as goco
-from goco_mpi.linear.paths.folds import SpreadFolds
-from goco_mpi.linear.paths.key_ranges import cuts_at, places_of
+from goco_mpi.linear.paths.folds import SpreadFolds, cuts_at, places_of
 from goco_mpi.pieces.sums import Computation, in_one_piece
 
 pytestmark = [pytest.mark.variants(3), pytest.mark.filterwarnings("ignore:The best")]
@@ -62,7 +61,7 @@ def test_counts_are_divided_as_by_chance():
 @pytest.mark.parametrize(("n_edges", "error"), [(1 << 15, 1e-6), (256, 1e-3)], ids=["exact", "in bins"])
 @pytest.mark.parametrize("kind", ["heavy tails", "ties"])
 def test_the_auc_of_a_fold_is_that_of_scikit_learn(monkeypatch, kind, n_edges, error):
-    monkeypatch.setattr("goco_mpi.linear.paths.scoring.N_EDGES", n_edges)
+    monkeypatch.setattr("goco_mpi.linear.paths.fold_fits.N_EDGES", n_edges)
     rng = np.random.default_rng(0)
     z, weights = np.sort(rng.normal(size=4000)), rng.uniform(0.5, 2.0, 4000)
     x, y = np.exp(4.0 * z) if kind == "heavy tails" else z.round(), z + rng.normal(size=4000) > 1.0

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from goco_mpi.mpi.process import thread_level
+from goco_mpi.mpi.process import launcher
 
 CORES = sorted(os.sched_getaffinity(0))[:2] if hasattr(os, "sched_getaffinity") else []
 needs_cores = pytest.mark.skipif(len(CORES) < 2, reason="needs Linux and two cores")
@@ -118,4 +118,4 @@ def test_advice_names_the_cause_of_a_low_level(monkeypatch):
         ("MPICH Version: 5.0", "funneled", None, "The program has initialized"),
         ("Open MPI v4.1", "serialized", "multiple", "Open MPI v4.1 only provides the level serialized"),
     ]:
-        assert words in thread_level.advice(library, provided, requested, "multiple")
+        assert words in launcher.thread_level_advice(library, provided, requested, "multiple")

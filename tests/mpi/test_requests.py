@@ -13,8 +13,7 @@ from types import SimpleNamespace
 import pytest
 from experiment_tables import plain
 
-from goco_mpi.mpi.stop import scheduler_end, signals
-from goco_mpi.mpi.stop import stop_requests as requests_module
+from goco_mpi.mpi.stop import signals, stop_requests
 from goco_mpi.mpi.stop.signals import StopSignals
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 
@@ -156,7 +155,7 @@ def test_any_number_of_ranks_checks_the_stop_file_every_second(
     monkeypatch: pytest.MonkeyPatch, size: int, watchers: int
 ) -> None:
     clock = Clock(now=500.0)
-    monkeypatch.setattr(requests_module, "time", clock)
+    monkeypatch.setattr(stop_requests, "time", clock)
     looks: list[tuple[int, float]] = []
 
     def ask(rank: int) -> StopRequests:
@@ -178,7 +177,7 @@ def test_any_number_of_ranks_checks_the_stop_file_every_second(
 
 def test_a_new_stop_file_is_noticed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     clock = Clock()
-    monkeypatch.setattr(requests_module, "time", clock)
+    monkeypatch.setattr(stop_requests, "time", clock)
     requests = StopRequests(stop_file=tmp_path / "out.stop")
     assert answer(requests, 0.0) is None
     (tmp_path / "out.stop").touch()
@@ -189,7 +188,7 @@ def test_a_new_stop_file_is_noticed(monkeypatch: pytest.MonkeyPatch, tmp_path: P
 
 
 def test_a_file_system_that_hangs_holds_only_one_thread(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(requests_module, "time", Clock())
+    monkeypatch.setattr(stop_requests, "time", Clock())
     answers = threading.Event()
     requests = StopRequests(stop_file=SimpleNamespace(parent=Path(), exists=lambda: answers.wait(TIMEOUT_S)))
     assert not any(map(requests.pending, range(9))) and len(checking_threads()) == 1
@@ -198,7 +197,7 @@ def test_a_file_system_that_hangs_holds_only_one_thread(monkeypatch: pytest.Monk
 
 
 def test_errors_of_the_file_system_do_not_stop_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(requests_module, "time", Clock())
+    monkeypatch.setattr(stop_requests, "time", Clock())
     looks = iter([OSError(errno.ESTALE, "Stale file handle"), PermissionError(errno.EACCES, "Permission denied"), True])
 
     def exists() -> bool:
@@ -227,11 +226,11 @@ def test_errors_of_the_file_system_do_not_stop_the_run(monkeypatch: pytest.Monke
 def test_a_run_stops_before_the_scheduler_ends_the_job(
     monkeypatch: pytest.MonkeyPatch, environment: dict[str, str], margin_s: float | None, stops_after: float | None
 ) -> None:
-    for name in (*scheduler_end.END_VARIABLES, *scheduler_end.DURATION_VARIABLES):
+    for name in (*stop_requests.END_VARIABLES, *stop_requests.DURATION_VARIABLES):
         monkeypatch.delenv(name, raising=False)
     for name, value in environment.items():
         monkeypatch.setenv(name, value)
-    monkeypatch.setattr(requests_module, "time", Clock(now=50.0, wall=1.7e9))
+    monkeypatch.setattr(stop_requests, "time", Clock(now=50.0, wall=1.7e9))
     requests = StopRequests(margin_s=margin_s)
     if stops_after is None:
         assert requests.pending(1e12) is None

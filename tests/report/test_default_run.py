@@ -10,7 +10,7 @@ import pandas as pd
 import pytest
 
 from goco_mpi.cli.main import main
-from goco_mpi.record.problems import refit_text
+from goco_mpi.record.verdict import refit_text
 from goco_mpi.report import figures, rank_figures, run_report, sections
 from goco_mpi.report.findings import find
 

@@ -14,8 +14,8 @@ limits.NEEDED_S = verdicts.NEEDED_S = 7.0
 
 if __name__ == "__main__":
     os.environ["MPI4PY_RC_THREAD_LEVEL"] = "serialized"  # as the command would ask for itself
-    from goco_mpi.record import checkpoint_periods
+    from goco_mpi.record import checkpoint_files
 
-    checkpoint_periods.DEFAULT_PERIOD_S = 0.1
+    checkpoint_files.DEFAULT_PERIOD_S = 0.1
     del sys.argv[:3]
     runpy.run_module("goco_mpi", run_name="__main__", alter_sys=True)

@@ -1,4 +1,4 @@
-"""The shell code that gives each rank its node, its cores and the variables of the job.
+"""The shell code that gives each rank its node, its cores, its container and the variables of the job.
 
 The script does not know which MPI library the prologue loads. So it sets the variables of all launchers, each of which
 ignores those of the others. They follow the prologue, as the modules of a site often set them for other programs.
@@ -9,6 +9,7 @@ https://docs.open-mpi.org/en/v5.0.8/launching-apps/prerequisites.html, and mpiru
 Intel MPI Library Developer Guide for Linux, "Job Schedulers Support"
 """
 
+import shlex
 import textwrap
 
 from goco_mpi.cluster.batch_script.job import SRUN, Job, Scheduler
@@ -184,3 +185,42 @@ fi"""
 
 def _indent(code: str) -> str:
     return textwrap.indent(code, "    ")
+
+
+# --- the files of a job in its container, as Apptainer itself binds little more than the home ---
+
+
+def container_command(job: Job) -> list[str]:
+    """Return the words before a command that runs in the container; none without a container."""
+    return ["apptainer", "exec", '"${binds[@]}"', shlex.quote(job.container)] if job.container else []
+
+
+def container_binds(job: Job) -> list[str]:
+    """Render the array ``binds``, if there is a container. A run also writes beside its directory."""
+    if not job.container:
+        return []
+    inputs = shlex.join(dict.fromkeys((job.experiment, *job.inputs)))
+    outs = shlex.join(dict.fromkeys(run.out for run in job.runs))
+    return [
+        f"""\
+names() {{ # names PATH: print a path, and each path that its links lead to
+    local path rest=''
+    path=$(realpath -ms -- "$1") && printf '%s\\n' "$path"
+    while [ -n "$path" ]; do
+        if [ -L "$path" ] && [ -e "$path" ]; then
+            names "$(cd -P "${{path%/*}}/" && realpath -ms -- "$(readlink "$path")")$rest"
+        fi
+        rest=/${{path##*/}}$rest path=${{path%/*}}
+    done
+}}
+
+# The container sees the working directory, the files that the runs read, and the directories that have the runs.
+inputs=("$PWD" {inputs}) outs=({outs}) binds=()
+while read -r path; do # --bind would split a path at a comma or a colon
+    [[ ! -e $path || $path = / || $path = "$PWD"/* || $path = *[,:]* ]] || binds+=(--bind "$path")
+done < <({{
+    for path in "${{inputs[@]}}"; do names "$path"; done
+    for path in "${{outs[@]}}"; do mkdir -p -- "$(dirname -- "$path")"; names "$path" | sed 's,/[^/]*$,,'; done
+}} | sort -u)
+"""
+    ]

@@ -8,16 +8,22 @@ older launchers swallow SIGUSR1.
 import shlex
 from collections.abc import Iterator
 
-from goco_mpi.cluster.batch_script import container, restart
+from goco_mpi.cluster.batch_script import restart
 from goco_mpi.cluster.batch_script.job import SRUN, Job, Run, Scheduler
-from goco_mpi.cluster.batch_script.launch import first_launch, has_trials, launch_function
+from goco_mpi.cluster.batch_script.launch import (
+    container_binds,
+    container_command,
+    first_launch,
+    has_trials,
+    launch_function,
+)
 from goco_mpi.cluster.batch_script.lsf import LSF
 from goco_mpi.cluster.batch_script.pbs import PBS
 from goco_mpi.cluster.batch_script.slurm import SLURM
 from goco_mpi.cluster.batch_script.supervise import STUDY, SUPERVISE
 from goco_mpi.errors import STOPPED, check_one_of
 from goco_mpi.mpi.process.cores import RANKS_PER_NODE
-from goco_mpi.mpi.process.thread_level import UNBOUND_MVAPICH
+from goco_mpi.mpi.process.launcher import UNBOUND_MVAPICH
 
 SCHEDULERS = {scheduler.name: scheduler for scheduler in (SLURM, PBS, LSF)}
 GOCO = '"${goco[@]}"'
@@ -42,7 +48,7 @@ def render(job: Job, scheduler: Scheduler) -> str:
     parts = [
         "\n".join(["#!/bin/bash", f"# {job.command}", *_directives(job, scheduler)]) + "\n",
         _environment(job, scheduler),
-        *container.binds(job),
+        *container_binds(job),
         _goco(job),
         *_member(job, scheduler),
         *_guard(job, scheduler),
@@ -62,7 +68,10 @@ def _directives(job: Job, scheduler: Scheduler) -> list[str]:
 
 
 def _goco(job: Job) -> str:
-    words = [*container.command(job), 'env -u OMP_NUM_THREADS ${OMP_NUM_THREADS:+"OMP_NUM_THREADS=$OMP_NUM_THREADS"}']
+    words = [
+        *container_command(job),
+        'env -u OMP_NUM_THREADS ${OMP_NUM_THREADS:+"OMP_NUM_THREADS=$OMP_NUM_THREADS"}',
+    ]
     return f"""\
 # The scheduler of another node, or a container, may set a number of threads. Only that of this script counts.
 goco=({" ".join(words)} goco)

@@ -7,9 +7,19 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from goco_mpi.data.compiled_text import contains
 from goco_mpi.data.files.backslashes import are_escapes, unescaped, with_doubled_quotes
 from goco_mpi.data.files.block_files import Block, BlockFiles, WrongCutError, WrongEscapesError
-from goco_mpi.data.files.decoding import UTF8, check_first_line, codec_of, extends_ascii, is_ascii, is_utf8, utf8_chunks
+from goco_mpi.data.files.decoding import (
+    UTF8,
+    Chunks,
+    check_first_line,
+    codec_of,
+    compression_of,
+    extends_ascii,
+    is_ascii,
+    is_utf8,
+    unpacked_chunks,
+    utf8_chunks,
+)
 from goco_mpi.data.files.listing import DataFile
-from goco_mpi.data.files.unpacking import Chunks, compression_of, unpacked_chunks
 from goco_mpi.data.input_file import InputFile
 from goco_mpi.errors import InputError
 

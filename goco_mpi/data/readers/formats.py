@@ -10,10 +10,9 @@ from goco_mpi.config.data_keys import TABLE_KEYS, UNCHECKED, WITHOUT_LOOK, DataC
 from goco_mpi.config.data_source import BUILT_IN, NO_PATHS, NO_TARGET, check_not_hidden, check_source, split_source
 from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.config.store_manifest import MANIFEST, is_store
-from goco_mpi.data.files.listing import DataFile, list_files, suffix_of
+from goco_mpi.data.files.decoding import check_unpacked
+from goco_mpi.data.files.listing import DataFile, check_current, list_files, suffix_of
 from goco_mpi.data.files.text_files import TextFiles
-from goco_mpi.data.files.unpacking import check_unpacked
-from goco_mpi.data.files.versioned_tables import check_current
 from goco_mpi.errors import InputError
 from goco_mpi.record.atomic_files import COMPANIONS
 

@@ -22,25 +22,23 @@ from goco_mpi.data.compiled_text import compiled, contains
 from goco_mpi.data.files import text_files
 from goco_mpi.data.files.backslashes import are_escapes, unescaped, with_doubled_quotes
 from goco_mpi.data.files.block_files import Block, WrongCutError, WrongEscapesError
-from goco_mpi.data.files.decoding import UTF8, check_first_line, is_ascii, is_utf8
+from goco_mpi.data.files.decoding import UTF8, check_first_line, check_unpacked, is_ascii, is_utf8
 from goco_mpi.data.files.listing import DataFile, unpacked_bytes
-from goco_mpi.data.files.unpacking import check_unpacked
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.parsed_source import CellError
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.amounts import without_sign
 from goco_mpi.data.tables.arrays import texts, whole
-from goco_mpi.data.tables.cell_sizes import check_text
+from goco_mpi.data.tables.cells import check_text
 from goco_mpi.data.tables.columns import Names, listed
 from goco_mpi.data.tables.csv_layout import SEPARATORS, Layout, find_layout
 from goco_mpi.data.tables.encoding import Encoding, reading_keys
 from goco_mpi.data.tables.new_rows import MAX_VOTERS
-from goco_mpi.data.tables.plain_text import plain_columns
+from goco_mpi.data.tables.plain_text import plain_columns, wide_columns
 from goco_mpi.data.tables.quoted_rows import first_joined
 from goco_mpi.data.tables.table_files import TableFiles
 from goco_mpi.data.tables.times import read_dates
 from goco_mpi.data.tables.totals import MAX_SUMMED_BYTES, Totals, find_totals
-from goco_mpi.data.tables.wide_text import wide_columns
 from goco_mpi.errors import InputError
 
 FIRST_BYTES = 1 << 20

@@ -20,7 +20,7 @@ from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.parsed_source import CellError
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, texts
-from goco_mpi.data.tables.cell_sizes import check_cells
+from goco_mpi.data.tables.cells import check_cells
 from goco_mpi.data.tables.columns import Column, Names, Plan, listed
 from goco_mpi.data.tables.encoding import Encoding, unseen_notice
 from goco_mpi.data.tables.evidence import Findings

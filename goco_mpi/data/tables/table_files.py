@@ -9,7 +9,7 @@ import pyarrow as pa
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.block_files import Block, BlockFiles
 from goco_mpi.data.tables.arrays import texts
-from goco_mpi.data.tables.cell_sizes import check_cells
+from goco_mpi.data.tables.cells import check_cells
 from goco_mpi.data.tables.columns import Names, folded, listed
 from goco_mpi.errors import InputError
 

@@ -8,7 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute import kernels, threads, vectors
-from goco_mpi.compute.abandoning import optional
+from goco_mpi.compute.threads import optional
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives.features import entries_of, sample_of
 from goco_mpi.linear.objectives.matrix import CACHED_BYTES, Matrix, raised

@@ -10,7 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute import kernels, threads, vectors
-from goco_mpi.compute.abandoning import optional
+from goco_mpi.compute.threads import optional
 
 if TYPE_CHECKING:
     from goco_mpi.linear.objectives.weighted_rows import WeightedRows

@@ -15,13 +15,12 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from goco_mpi.compute import kernels, threads
-from goco_mpi.compute.abandoning import optional
+from goco_mpi.compute.threads import optional
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives import loss_kernels
 from goco_mpi.linear.objectives.features import Buffers, nbytes
-from goco_mpi.linear.objectives.masked_weights import MaskedWeights
 from goco_mpi.linear.objectives.matrix import CACHED_BYTES
-from goco_mpi.linear.objectives.weighted_rows import WeightedRows
+from goco_mpi.linear.objectives.weighted_rows import MaskedWeights, WeightedRows
 
 if TYPE_CHECKING:
     from goco_mpi.linear.objectives.base import Objective

@@ -11,8 +11,7 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.paths.count_tables import has_counts
-from goco_mpi.linear.paths.folds import ListedFolds, Parts, SpreadFolds
-from goco_mpi.linear.paths.key_ranges import Places, cuts_at, places_of
+from goco_mpi.linear.paths.folds import ListedFolds, Parts, Places, SpreadFolds, cuts_at, places_of
 from goco_mpi.linear.paths.plan import PathPlan
 from goco_mpi.linear.problem import Problem
 from goco_mpi.pieces.sums import Sum, Sums, agreed

@@ -21,11 +21,10 @@ from goco_mpi.linear.objectives.penalties import Penalty
 from goco_mpi.linear.problem import EPSILON, MAX_WHOLE, Columns, Problem
 from goco_mpi.linear.solvers import checks
 from goco_mpi.linear.solvers.checks import IdleCount
-from goco_mpi.linear.solvers.l1_candidates import Candidates, candidates
 from goco_mpi.linear.solvers.l1_faces import Mask, linear_change, steepest, would_leave_zero
 from goco_mpi.linear.solvers.l1_newton import NewtonSteps, newton_steps
 from goco_mpi.linear.solvers.l1_orthants import OrthantSteps, orthant_steps
-from goco_mpi.linear.solvers.l1_working_set import WorkingProblem, WorkingSet, most_promising
+from goco_mpi.linear.solvers.l1_working_set import Candidates, WorkingProblem, WorkingSet, candidates, most_promising
 from goco_mpi.linear.solvers.line_search import parabola_minimum
 from goco_mpi.linear.solvers.state import Ending, Solution, SolverState
 from goco_mpi.pieces.sums import Sums, agreed

@@ -71,12 +71,11 @@ def _start_mpi() -> str | None:
 def _unbind_mvapich() -> None:
     """Keep MVAPICH from binding this rank, unless the user has chosen; or undo that if the program has started MPI."""
     from goco_mpi.mpi.process import binding
-    from goco_mpi.mpi.process.thread_level import UNBOUND_MVAPICH
 
     if not MPI.Is_initialized():
-        if not UNBOUND_MVAPICH.keys() & os.environ.keys():
-            os.environ.update(UNBOUND_MVAPICH)
-    elif not UNBOUND_MVAPICH.items() & os.environ.items():
+        if not launcher.UNBOUND_MVAPICH.keys() & os.environ.keys():
+            os.environ.update(launcher.UNBOUND_MVAPICH)
+    elif not launcher.UNBOUND_MVAPICH.items() & os.environ.items():
         binding.undo_since_import()
         launcher.choose_threads(LAUNCH)
 
@@ -89,10 +88,8 @@ def thread_advice(needed: str) -> str:
     """Return why MPI lacks a thread level, such as ``multiple``, and what to do; an empty text if it has that level."""
     if (number := MPI.Query_thread()) >= _level_number(needed):
         return ""
-    from goco_mpi.mpi.process.thread_level import advice
-
     provided = next(name for name in launcher.THREAD_LEVELS if _level_number(name) == number)
-    return advice(library(), provided, REQUESTED_LEVEL, needed)
+    return launcher.thread_level_advice(library(), provided, REQUESTED_LEVEL, needed)
 
 
 def _thread_level() -> str:

@@ -2,20 +2,25 @@
 
 A signal that the program does not handle is meant to end the process. The call that gets it still returns, so that the
 program can save its result, and the next call that would train exits. Only the stopped run itself may be resumed.
+
+A gradient of the user that goes on after such a signal is interrupted, as a stopped run does not use it. It may take
+minutes, or wait for ever for workers that the signal has ended. This module does not start MPI.
 """
 
+import _thread
+import contextlib
 import os
 import signal
 import sys
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, NamedTuple
 
+from goco_mpi.errors import RunError
 from goco_mpi.mpi.membership import exit_hooks
-from goco_mpi.mpi.stop.interruption import cancel_interruption, interrupt_soon
 
 if TYPE_CHECKING:
     from goco_mpi.pieces.ranks import Ranks
@@ -24,6 +29,10 @@ STOP_SIGNALS = (signal.SIGTERM, signal.SIGUSR1)
 """Signals that batch schedulers send some time before the end of a job. A user may also send them to any one rank."""
 MIN_REPEAT_S = 2.0
 """A second SIGTERM within this time does not count, as both launcher and scheduler may pass on the same one."""
+
+INTERRUPTION_GRACE_S = 5.0
+WAKE_UP = signal.SIGURG
+"""It ends a wait of the main thread. By default it has no effect, so that it may come after the run."""
 
 
 class _Received(NamedTuple):
@@ -193,3 +202,44 @@ class StopSignals:
             signal.signal(signal.SIGTERM, self._previous[signal.SIGTERM])
             self._pending.remove(signal.SIGTERM)
             signal.raise_signal(signal.SIGTERM)
+
+
+# --- the interruption of a gradient ---
+
+
+class _Gradient:
+    is_running = False
+
+
+@contextlib.contextmanager
+def interruptible() -> Iterator[None]:
+    """Mark a block in which `interrupt_soon` may raise a `RunError`. It must make no call of MPI."""
+    _Gradient.is_running = threading.current_thread() is threading.main_thread()
+    try:
+        yield
+    finally:
+        _Gradient.is_running = False
+
+
+def interrupt_soon() -> None:
+    """Interrupt any block that runs after `INTERRUPTION_GRACE_S`. Call it in the handler of a signal."""
+
+    def wake_up(thread: int) -> None:
+        time.sleep(INTERRUPTION_GRACE_S)
+        signal.pthread_kill(thread, WAKE_UP)
+
+    if signal.getsignal(WAKE_UP) == signal.SIG_DFL:
+        signal.signal(WAKE_UP, _interrupt)
+        _thread.start_new_thread(wake_up, (threading.get_ident(),))  # `threading` takes locks, which a handler must not
+
+
+def cancel_interruption() -> None:
+    """Undo `interrupt_soon` at the end of a run, as the program may go on with another one."""
+    if signal.getsignal(WAKE_UP) is _interrupt:
+        signal.signal(WAKE_UP, signal.SIG_DFL)
+
+
+def _interrupt(number: int, frame: FrameType | None) -> None:
+    if _Gradient.is_running:
+        _Gradient.is_running = False
+        raise RunError("A signal has stopped the run.")

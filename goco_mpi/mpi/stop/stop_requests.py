@@ -10,10 +10,10 @@ import math
 import os
 import threading
 import time
+from collections.abc import Mapping
 from pathlib import Path
 
 from goco_mpi.errors import InputError
-from goco_mpi.mpi.stop import scheduler_end
 from goco_mpi.mpi.stop.signals import StopSignals
 from goco_mpi.record.atomic_files import refresh
 
@@ -23,6 +23,13 @@ MAX_CHECKING_RANKS = 10
 """Ranks that check for the stop file in turn. More would slow down the file system, and a single one might freeze."""
 FIRST_WAIT_S = 0.2
 """Longest wait for the check of the first call, which comes before the rounds. No later call waits."""
+
+END_VARIABLES = ("GOCO_JOB_END_TIME", "SLURM_JOB_END_TIME")
+"""Variables with the end of the job in Unix seconds. A job script may set the first if the scheduler sets none."""
+JOB_VARIABLES = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID")
+"""Variables that are set in a batch job."""
+DURATION_VARIABLES = ("PBS_WALLTIME",)
+"""Variables with the duration of the whole job in seconds (Torque). It is counted from now, so a little too long."""
 
 
 class StopRequests:
@@ -62,10 +69,10 @@ class StopRequests:
                 self._next_check_s = now + FILE_CHECK_PERIOD_S * (rank // stride)
         self._end_s = math.inf
         wall = time.time()
-        end = scheduler_end.job_end(os.environ, wall)
+        end = job_end(os.environ, wall)
         if margin_s is not None and end is not None:
             # Converted to a clock that is never adjusted.
-            self._end_s = now + scheduler_end.stop_time(end, margin_s, wall) - wall
+            self._end_s = now + stop_time(end, margin_s, wall) - wall
 
     def pending(self, now: float) -> str | None:
         """Return the kind of a request to stop the run: ``signal``, ``stop_file`` or ``scheduler``; None without one.
@@ -129,3 +136,54 @@ def check_no_stop_file(out: Path) -> None:
     """
     if stop_file(out).exists():
         raise InputError(f"The stop file {str(stop_file(out))!r} exists, which stops this run. Delete it to start.")
+
+
+# --- the end of the batch job, from the environment ---
+
+
+def job_end(environment: Mapping[str, str], now: float) -> float | None:
+    """Return when the scheduler ends the job; None if unknown.
+
+    Parameters
+    ----------
+    environment : mapping of str to str
+    now : float
+        In Unix seconds, as the result.
+
+    Notes
+    -----
+    An end in the past is ignored: the variable is left over from an earlier job.
+
+    Examples
+    --------
+    >>> job_end({"SLURM_JOB_END_TIME": "1700003600"}, now=1.7e9)
+    1700003600.0
+    >>> job_end({"PBS_WALLTIME": "600"}, now=1.7e9)
+    1700000600.0
+    """
+    for names, start in ((END_VARIABLES, 0.0), (DURATION_VARIABLES, now)):
+        for name in names:
+            end = start + _number(environment.get(name, ""))
+            if now < end < math.inf:
+                return end
+    return None
+
+
+def stop_time(end: float, margin_s: float, now: float) -> float:
+    """Return when a run must stop so that it has ended ``margin_s`` before ``end``.
+
+    The margin is at most half of the remaining time, so that a short job also computes something.
+
+    Examples
+    --------
+    >>> stop_time(end=3600.0, margin_s=120.0, now=0.0), stop_time(end=60.0, margin_s=120.0, now=0.0)
+    (3480.0, 30.0)
+    """
+    return end - min(margin_s, 0.5 * (end - now))
+
+
+def _number(text: str) -> float:
+    try:
+        return float(text)
+    except ValueError:
+        return math.nan

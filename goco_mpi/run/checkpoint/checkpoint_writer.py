@@ -18,8 +18,7 @@ from goco_mpi.errors import InputError
 from goco_mpi.protocol.membership.limits import END_OF_RUN_S
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.record.checkpoint_files import CheckpointFiles
-from goco_mpi.record.checkpoint_periods import periods_of
+from goco_mpi.record.checkpoint_files import CheckpointFiles, periods_of
 from goco_mpi.record.recorders import Snapshots
 from goco_mpi.record.snapshot_file import SnapshotFile
 

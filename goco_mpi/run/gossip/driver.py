@@ -12,7 +12,7 @@ from goco_mpi.core.methods.base import Task
 from goco_mpi.core.rounds import RankRounds
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.presence import LOOK_S, attend
-from goco_mpi.mpi.stop.interruption import interruptible
+from goco_mpi.mpi.stop.signals import interruptible
 from goco_mpi.protocol.actions import Compute, Wait
 from goco_mpi.protocol.membership.limits import Phase
 from goco_mpi.protocol.membership.verdicts import Needs

@@ -20,8 +20,7 @@ from goco_mpi.mpi.process.start import MPI
 from goco_mpi.protocol.actions import ComputePiece
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.record.checkpoint_files import CompleteCheckpoint
-from goco_mpi.record.checkpoint_periods import periods_of
+from goco_mpi.record.checkpoint_files import CompleteCheckpoint, periods_of
 from goco_mpi.record.outcome import Outcome, strength_of
 from goco_mpi.record.recorders import EventRecorder, Snapshots
 from goco_mpi.record.slow_ranks import Pace

@@ -23,8 +23,7 @@ from typing import Any
 from goco_mpi.data.own_model.own_problem import OwnProblem
 from goco_mpi.data.problem import PooledProblem
 from goco_mpi.record import checkpoint_files
-from goco_mpi.record.checkpoint_files import CheckpointFiles, CompleteCheckpoint
-from goco_mpi.record.checkpoint_periods import periods_of
+from goco_mpi.record.checkpoint_files import CheckpointFiles, CompleteCheckpoint, periods_of
 from goco_mpi.record.claim import Claim
 from goco_mpi.record.data_identity import identity_in
 from goco_mpi.record.endings import UNFINISHED

@@ -30,10 +30,9 @@ from goco_mpi.errors import POOR_RESULT, STOPPED, GocoError, InputError, RunErro
 from goco_mpi.record import checkpoint_files, resumable
 from goco_mpi.record.endings import ASKED_TO_STOP
 from goco_mpi.record.outcome import Outcome
-from goco_mpi.record.output_file import FileKind
+from goco_mpi.record.output_file import FileKind, marked
 from goco_mpi.record.own_files import check_writable
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run, write_run
-from goco_mpi.record.spreadsheet_text import marked
 from goco_mpi.simulate.checkpoint.delayed_signals import GRACE_S
 from goco_mpi.simulate.checkpoint.resume import SimulationJob, checkpoints_to_resume
 from goco_mpi.simulate.checkpoint.simulation_checkpoints import DirectoryCheckpoints
