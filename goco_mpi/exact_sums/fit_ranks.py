@@ -89,6 +89,7 @@ class FitRanks(Session):
                 self.end_job(error)
             raise
 
+    @override
     def without_late[T](
         self,
         action: Callable[[Ranks], T],
@@ -96,7 +97,7 @@ class FitRanks(Session):
         root_reads: bool = False,
         ends_in_gather: bool = False,
     ) -> tuple[Ranks, T | None]:
-        """See `Ranks`. The next sum does not wait for the late ranks either."""
+        """Run an action without the late ranks. The next sum does not wait for them either."""
         ranks, result = super().without_late(action, can_spare, root_reads, ends_in_gather)
         self.driver.rules.sums.expect_late(ranks.late)
         return ranks, result

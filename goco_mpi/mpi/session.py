@@ -7,7 +7,7 @@ import traceback
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
 from types import TracebackType
-from typing import Any, cast
+from typing import Any, cast, override
 
 from goco_mpi.compute import threads
 from goco_mpi.errors import DiskError, GocoError, RunError, SilenceError, as_disk_error, may_be_of_socket, out_of_memory
@@ -119,8 +119,8 @@ class Session(Ranks):
         return self.members.comm
 
     @property
+    @override
     def absent(self) -> dict[int, str]:
-        """See `Ranks`."""
         return {rank: self.hosts[rank] for rank in sorted(self.members.missing.absent)}
 
     @property
@@ -137,8 +137,8 @@ class Session(Ranks):
         return f"[rank {rank}/{self.size} on {self.hosts[rank]}]"
 
     @property
+    @override
     def share_cores(self) -> bool:
-        """See `Ranks`."""
         return self.ranks_on_node > self._node_cores
 
     @property
@@ -169,7 +169,8 @@ class Session(Ranks):
         elif isinstance(error, MemoryError) and self.size == 1:
             self.close()
         elif isinstance(error, MemoryError):
-            time.sleep(ROOT_ERROR_GRACE_S * (not self.root))  # often all ranks have this error, and one prints it
+            if not self.root:  # often all ranks have this error, and one prints it
+                time.sleep(ROOT_ERROR_GRACE_S)
             self.abort(f"{self.prefix} {out_of_memory(error)}")
         elif isinstance(error, KeyboardInterrupt):
             self.abort(f"{self.prefix} interrupted")
@@ -193,21 +194,21 @@ class Session(Ranks):
             last_meeting.abort(message, silent=faulty)
         print(message, file=sys.stderr, flush=True)
 
+    @override
     def end_job(self, error: BaseException) -> None:
-        """See `Ranks`."""
         message = process_failures.failure_message(self.members.presence.comm, error, process_failures.IN_PROGRAM)
         self.abort(f"{self.prefix} {message or f'{type(error).__name__}: {error}'}", error)
 
+    @override
     def give_way(self, error: BaseException) -> None:
-        """See `Ranks`."""
         self.members.give_way(error)
 
+    @override
     def stop_if_excluded(self) -> None:
-        """See `Ranks`."""
         self.members.presence.look()
 
+    @override
     def agreed(self, error: GocoError) -> GocoError:
-        """See `Ranks`."""
         error.agreed = True
         error.silent = not self.root
         return error
@@ -229,13 +230,13 @@ class Session(Ranks):
                 )
             )
 
+    @override
     def barrier(self) -> None:
-        """See `Ranks`."""
         with self._needing_all():
             self.members.barrier()
 
+    @override
     def together[T](self, action: Callable[[], T], save: Callable[[], None] | None = None) -> T:
-        """See `Ranks`."""
         with self.saving_first(save):
             return self.members.together(action)
 
@@ -257,40 +258,41 @@ class Session(Ranks):
         """Guard a collective call at which ranks may arrive far apart."""
         return contextlib.nullcontext()
 
+    @override
     def from_root[T](self, action: Callable[[], T], any_error: bool = False) -> T:
-        """See `Ranks`."""
         with self._needing_all():
             return super().from_root(action, any_error)
 
+    @override
     def gather[T](self, part: T) -> list[T]:
-        """See `Ranks`."""
         with self._needing_all():
             parts = large_messages.all_values(self.comm, part)
         self.members.unseen.clear()
         return parts
 
+    @override
     def gather_on_root[T](self, part: T) -> list[T]:
-        """See `Ranks`."""
         with self._needing_all():
             return list(large_messages.one_by_one(self.comm, part))
 
+    @override
     def broadcast[T](self, value: T, root: int = 0) -> T:
-        """See `Ranks`."""
         return cast("T", large_messages.broadcast(self.comm, value, root))
 
+    @override
     def exchange[T](self, parts: Mapping[int, T]) -> dict[int, T]:
-        """See `Ranks`."""
         with self._needing_all(), answers.turn(False):
             return large_messages.exchange(self.comm, parts)
 
+    @override
     def scatter[T](self, part: Callable[[int], T]) -> T:
-        """See `Ranks`."""
         if not self.root:
             return cast("T", large_messages.receive(self.comm, 0))
         for other in range(1, self.size):
             large_messages.send(self.comm, part(other), other)
         return part(0)
 
+    @override
     def without_late[T](
         self,
         action: Callable[[Ranks], T],
@@ -298,14 +300,14 @@ class Session(Ranks):
         root_reads: bool = False,
         ends_in_gather: bool = False,
     ) -> tuple[Ranks, T | None]:
-        """See `Ranks`."""
         timely = TimelyRanks(self, can_spare, work=Work.LOADING_BY_ROOT if root_reads else Work.LOADING)
         with self.members.in_rounds():  # a late rank may hang in a file, while its thread answers
             result = timely.attempt(action, ends_in_gather)
         return AnsweringRanks(self, can_spare, timely.late), result
 
+    @override
     def share_tasks[T](self, holders: Sequence[Sequence[int]], do: Callable[[int], T]) -> dict[int, T]:
-        """See `Ranks`. Fast ranks do the tasks of slow ones."""
+        """Divide tasks among their holders, so that fast ranks do the tasks of slow ones."""
         return TimelyRanks(self).share_tasks(holders, do)
 
     def clock_offset(self, clock: Callable[[], float] | None = None) -> float:

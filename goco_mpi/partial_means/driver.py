@@ -68,7 +68,7 @@ class PartialMeans:
     ) -> None:
         exit_after_signal()
         self._session = session
-        self.protocol = PartialMean(session.rank, session.size, state, time.perf_counter, halves)
+        self.protocol = PartialMean(session.rank, session.size, state, clock=time.perf_counter, halves=halves)
         connect = FaultTolerantBroadcast if session.fault_tolerant else BroadcastTransport
         self._transport = connect(session.comm.Dup(), self.protocol, session.poll_s, room_for=self.protocol.room_for)
         self.siblings: list[PartialMeans] = []

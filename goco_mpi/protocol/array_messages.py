@@ -80,10 +80,10 @@ def decode(numbers: Array) -> Message:
     kind, round_, number, answers, n_parts, size, n_dimensions = map(int, numbers[:N_FIXED_FIELDS].tolist())
     label, kind = divmod(kind, MAX_KINDS)
     if n_dimensions == NO_VALUE:
-        return Message(kind, round_, number, None, bool(answers), n_parts, label=label)
+        return Message(kind, round_, number, None, answers=bool(answers), n_parts=n_parts, label=label)
     end, dtype = N_FIXED_FIELDS + n_dimensions, "u2" if size == 2 else f"f{size}"
     lengths = tuple(map(int, numbers[N_FIXED_FIELDS:end].tolist()))
     shape, whole = (lengths[:1], lengths[1:]) if n_parts > 1 else (lengths, ())
     data = numbers[end:].view(dtype)
     value = data[: math.prod(shape)].reshape(shape) if len(data) else np.empty(shape, dtype)
-    return Message(kind, round_, number, value, bool(answers), n_parts, whole, label)
+    return Message(kind, round_, number, value, answers=bool(answers), n_parts=n_parts, shape=whole, label=label)

@@ -24,8 +24,7 @@ from typing import BinaryIO
 
 COMPANIONS = (".checkpoints", ".status", ".stop", ".ended")
 _FILLING = "goco"
-FILLING_PREFIX = f".{_FILLING}."
-"""The beginning of the temporary directories inside a directory that is being replaced."""
+"""Names the temporary directories inside a directory that is being replaced."""
 TRIAL_BYTES = 4096
 _REPLACED = ".earlier"
 """Not ``.replaced``: such a directory of release 0.6.0 or earlier may have foreign files, and must stay."""

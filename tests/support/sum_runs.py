@@ -68,9 +68,9 @@ class SumRun:
         rank.transport.look_every_s = LOOK_S if self.holders.n_ranks == 2 else math.inf
         choose = rules.agreement.choose
 
-        def noted(*arguments):
+        def noted(*arguments, **keywords):
             choice = rules.agreement.number
-            if (chosen := (yield from choose(*arguments))) is not None:
+            if (chosen := (yield from choose(*arguments, **keywords))) is not None:
                 rank.choices[choice] = chosen
             return chosen
 

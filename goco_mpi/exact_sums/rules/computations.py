@@ -210,7 +210,7 @@ class Computations:
     def _choose(self, name: str, kind: str, value: Any, delay_s: float = 0.0) -> Actions[tuple[str, Any]]:
         own_s, is_common = self._clock() - self._waited_until_s, kind == RESULT and not self.is_mixed
         turn = self.agreement.turn
-        waits = self.agreement.choose((name, kind, value), own_s, delay_s, kind != VALUE, is_common)
+        waits = self.agreement.choose((name, kind, value), own_s, delay_s, is_end=kind != VALUE, is_common=is_common)
         try:
             while True:
                 wait = next(waits)

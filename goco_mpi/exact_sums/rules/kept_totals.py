@@ -37,7 +37,7 @@ class KeptTotal:
         part = self.holders.groups.part_of(self.rank if piece == ANY_PIECE else sender, n_parts)
         kind = Kind.TOTAL if n_parts == 1 else Kind.PART
         value = cut(self.value, part, n_parts)
-        return message_with(kind, self.round, part, value, n_parts, self.value.shape, self.label)
+        return message_with(kind, self.round, part, value, n_parts=n_parts, shape=self.value.shape, label=self.label)
 
     def note_request(self, sender: int, piece: int) -> bool:
         """Record a request, and return whether this rank must compute the piece again.
@@ -63,4 +63,6 @@ class KeptTotal:
         return self.holders.groups.part_of(rank, self.holders.n_teams)
 
     def _sliced(self, kind: Kind, number: int, value: Term) -> Message:
-        return message_with(kind, self.round, number, value, self.holders.n_teams, self.shape, self.label)
+        return message_with(
+            kind, self.round, number, value, n_parts=self.holders.n_teams, shape=self.shape, label=self.label
+        )

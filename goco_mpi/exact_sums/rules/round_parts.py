@@ -196,7 +196,9 @@ class RoundParts:
         return cut(self._own_sum, part, self.n_parts)
 
     def _message(self, kind: Kind, number: int, part: Term) -> Message:
-        return message_with(kind, self._round, number, part, self.n_parts, self.shape, self.label or 0)
+        return message_with(
+            kind, self._round, number, part, n_parts=self.n_parts, shape=self.shape, label=self.label or 0
+        )
 
     def new_group_sum(self) -> Message | None:
         """Return the sum of the rank's own group as soon as it is known, and then None."""

@@ -413,7 +413,9 @@ class StandbySum:
         is given. A driver with ``n_threads`` for the term gets as many of the rank's own pieces at once, or all that
         are short, unless the rank is slow.
         """
-        now, label = self._parts_of(self.round), label + SLICED * (sliced_term is not None)
+        if sliced_term is not None:
+            label += SLICED
+        now = self._parts_of(self.round)
         while not now.belongs_to(label):
             self._conflicts.add(self.round)
             yield Wait(0.0)
@@ -462,7 +464,8 @@ class StandbySum:
                 n = len(own) if n_threads and 0 < now.part_bytes * now.n_parts <= MAX_SHORT_TERM_BYTES else n_threads
                 n_before, began_s = len(self.computed), self.compute_s
                 yield from self._compute(now, piece, () if self._was_helped else own[place + 1 : place + n])
-                finished_s += (self.compute_s - began_s) * (len(self.computed) > n_before)
+                if len(self.computed) > n_before:
+                    finished_s += self.compute_s - began_s
         own_s = (self.compute_s - before_s) * (DEALT_PATIENCE if self._holders.deal else 1.0)
         self.patience.begin_wait(self._clock(), own_s, now.part_bytes * len(self._other_owners))
         if self.computed:
@@ -511,7 +514,7 @@ class StandbySum:
         total = now.total()
         del self._rounds[self.round]
         self._totals[self.round] = KeptTotal(
-            self._rank, self.round, self._holders, total, now.label or 0, now.shape, sliced_term
+            self._rank, self.round, self._holders, total, label=now.label or 0, shape=now.shape, term=sliced_term
         )
         self._was_helped = self._rank in now.helped or now.has_missed
         if not now.is_sliced:
@@ -519,7 +522,8 @@ class StandbySum:
         self.round += 1
         self.n_sums += 1
         # The term of a sliced sum holds its point, which may have all slices.
-        self.past_bytes += BYTES_PER_SUM + total.nbytes * (1 + now.is_sliced * self._holders.n_teams)
+        n_vectors = 1 + self._holders.n_teams if now.is_sliced else 1
+        self.past_bytes += BYTES_PER_SUM + total.nbytes * n_vectors
         if self.round - self._last_sent_round > MAX_SILENT_ROUNDS:
             self._send_to_all(Message(Kind.ROUND, self.round))
         self._forget()

@@ -106,7 +106,16 @@ def message_with(
     if isinstance(part, SparseTerm) and len(part.values) * (8 + part.dtype.itemsize) < part.size * part.dtype.itemsize:
         kind, part = Kind.SPARSE_PIECE, part.packed()
     value = part.packed() if isinstance(part, MaskedTerm) else dense(part)
-    return Message(kind, round_, number, read_only(value), False, n_parts, shape if n_parts > 1 else (), label)
+    return Message(
+        kind,
+        round_,
+        number,
+        read_only(value),
+        answers=False,
+        n_parts=n_parts,
+        shape=shape if n_parts > 1 else (),
+        label=label,
+    )
 
 
 def part_in(message: Message) -> Term:
@@ -121,7 +130,10 @@ def bytes_of_round(total: Term, holders: PieceHolders) -> int:
     """Return the bytes that all ranks together send for a sum if none is late."""
     groups, n_parts = holders.groups, n_parts_of(total, holders)
     parts = [cut(total, part, n_parts) for part in range(n_parts)]
-    sizes = [n_bytes(message_with(Kind.SUM, 0, 0, part, n_parts, total.shape)) for part in parts]
+    sizes = [
+        n_bytes(message_with(Kind.SUM, round_=0, number=0, part=part, n_parts=n_parts, shape=total.shape))
+        for part in parts
+    ]
 
     def received(rank: int) -> int:
         """Return the bytes of the sums of the other ranks of the group, of the other groups, and of the other parts."""

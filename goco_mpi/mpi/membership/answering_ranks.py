@@ -3,7 +3,7 @@
 import math
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import cast
+from typing import cast, override
 
 from goco_mpi.mpi.membership.timely_ranks import SessionRanks, SomeRanks, TimelyRanks, Work
 from goco_mpi.pieces.ranks import Failure, Ranks, tried
@@ -32,26 +32,27 @@ class AnsweringRanks(SomeRanks):
         super().__init__(session, late)
         self._can_spare, self._work = can_spare, work
 
+    @override
     def repeated[T](self, action: Callable[[Ranks], T]) -> T:
-        """See `Ranks`."""
         return self._attempt(action)
 
+    @override
     def gather[T](self, part: T) -> list[T]:
-        """See `Ranks`."""
         return self._attempt(lambda ranks: ranks.gather(part), ends_in_gather=True)
 
+    @override
     def gather_on_root[T](self, part: T) -> list[T]:
-        """See `Ranks`."""
         parts = self.gather(part)
         return parts if self.root else []
 
+    @override
     def broadcast[T](self, value: T, root: int = 0) -> T:
-        """See `Ranks`."""
         sender = self.on_time[root]
         return self._attempt(lambda ranks: ranks.broadcast(value, ranks.on_time.index(sender)), needed=[sender])
 
+    @override
     def from_root[T](self, action: Callable[[], T], any_error: bool = False) -> T:
-        """See `Ranks`. If the action fails, it waits for a silent rank 0, which may have the file."""
+        """Run an action on the root. If it fails, wait for a silent rank 0, which may have the file."""
         error: Exception | None = None
 
         def on_root(ranks: Ranks) -> tuple[T | None, Failure | None]:
@@ -72,8 +73,8 @@ class AnsweringRanks(SomeRanks):
         self.raise_first([failure], error if self.root else None, any_error)
         return cast("T", result)
 
+    @override
     def to_late[T](self, part: Callable[[int], T], senders: Iterable[int]) -> list[T]:
-        """See `Ranks`."""
         return TimelyRanks(self._session, late=self.late).to_late(part, senders)
 
     def _attempt[T](

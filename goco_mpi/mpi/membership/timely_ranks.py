@@ -9,7 +9,7 @@ import math
 import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, Protocol, cast
+from typing import Any, Protocol, cast, override
 
 from goco_mpi.errors import DiskError, GocoError, hosts_text
 from goco_mpi.mpi.membership.mailbox import Label
@@ -80,17 +80,17 @@ class SomeRanks(Ranks):
         self.rank = -1 if self._session.rank in late else self._on_time.index(self._session.rank)
 
     @property
+    @override
     def share_cores(self) -> bool:
-        """See `Ranks`."""
         return self._session.share_cores
 
+    @override
     def agreed(self, error: GocoError) -> GocoError:
-        """See `Ranks`."""
         error.agreed, error.silent = True, not self.root
         return error
 
+    @override
     def barrier(self) -> None:
-        """See `Ranks`."""
         self.gather(None)
 
 
@@ -165,20 +165,20 @@ class TimelyRanks(SomeRanks):
                 hosts = hosts_text(self._presence.hosts_of(new))
                 sys.stderr.write(f"goco: {what} without {hosts}, which may join later.\n")
 
+    @override
     def can_spare(self, ranks: Collection[int]) -> bool:
-        """See `Ranks`."""
         return self._can_spare({*self.late, *(self._on_time[rank] for rank in ranks)})
 
+    @override
     def bypass(self, slowness: Mapping[int, float]) -> None:
-        """See `Ranks`."""
         self._confirm()
         self._rules.late = {**self.late, **{self._on_time[rank]: factor for rank, factor in slowness.items()}}
         self._set_late(self._rules.late)
         if self.is_late:
             raise _Interruption
 
+    @override
     def raise_first(self, failures: Sequence[Failure | None], own: Exception | None, any_error: bool) -> None:
-        """See `Ranks`."""
         self.bypass_faulty(failures)
         super().raise_first(failures, own, any_error)
 
@@ -197,26 +197,26 @@ class TimelyRanks(SomeRanks):
 
     # --- collective calls ---
 
+    @override
     def gather[T](self, part: T) -> list[T]:
-        """See `Ranks`."""
         return self._step([(self._on_time, part)], self._on_time)
 
+    @override
     def gather_on_root[T](self, part: T) -> list[T]:
-        """See `Ranks`."""
         return list(self.exchange({0: part}).values())
 
+    @override
     def broadcast[T](self, value: T, root: int = 0) -> T:
-        """See `Ranks`."""
         sent = [(self._on_time, value)] if self.rank == root else []
         return self._step(sent, [self._on_time[root]], is_alone=True)[0]
 
+    @override
     def exchange[T](self, parts: Mapping[int, T]) -> dict[int, T]:
-        """See `Ranks`."""
         sent = [([rank], [parts[place]] if place in parts else []) for place, rank in enumerate(self._on_time)]
         return {place: part for place, own in enumerate(self._step(sent, self._on_time)) for part in own}
 
+    @override
     def scatter[T](self, part: Callable[[int], T]) -> T:
-        """See `Ranks`."""
         label = self._next_label()
         if not self.root:
             return cast("T", self._collect(label, {}, self._on_time[:1], is_alone=True)[0])
@@ -225,8 +225,8 @@ class TimelyRanks(SomeRanks):
             self._collect(label, {}, [])
         return part(0)
 
+    @override
     def to_late[T](self, part: Callable[[int], T], senders: Iterable[int]) -> list[T]:
-        """See `Ranks`."""
         label = self._next_label()
         if self.is_late:
             return self._collect(label, {}, list(senders))
@@ -235,8 +235,9 @@ class TimelyRanks(SomeRanks):
         self._transfer()
         return []
 
+    @override
     def share_tasks[T](self, holders: Sequence[Sequence[int]], do: Callable[[int], T]) -> dict[int, T]:
-        """See `Ranks`. Fast ranks do the tasks of slow ones."""
+        """Divide tasks among their holders, so that fast ranks do the tasks of slow ones."""
         label = self._next_label()
 
         def announce(task: int, ranks: Iterable[int]) -> None:

@@ -94,7 +94,7 @@ class RankWait:
 
     @property
     def waited_s(self) -> float:
-        """See `WaitRules`."""
+        """The seconds that this wait has lasted, without long suspensions of this rank."""
         return self._rules.waited_s
 
     def until(self, condition: Callable[[], object], needs: Needs = len) -> None:

@@ -96,15 +96,19 @@ def inspect(environment: Mapping[str, str] = os.environ) -> Launch:
                 return Launch(SLURM_SHELL, 1, 0, 1)
             n_local = n_local or _tasks_on_node(environment)
             own = _leading_int(environment.get(rank, ""), 0)
-            return Launch(launcher, n_ranks, own, _leading_int(n_local, n_ranks), not n_local)
+            return Launch(
+                launcher, n_ranks=n_ranks, rank=own, n_local=_leading_int(n_local, n_ranks), is_guess=not n_local
+            )
     if "PALS_RANKID" in environment or "PALS_LOCAL_SIZE" in environment:  # with PMIx only MPI knows the job's size
         own = _leading_int(environment.get("PALS_RANKID", ""), 0)
         n_local = environment.get("PALS_LOCAL_SIZE", "")
-        return Launch("mpiexec (PALS)", None, own, _leading_int(n_local, 1), not n_local)
+        return Launch("mpiexec (PALS)", n_ranks=None, rank=own, n_local=_leading_int(n_local, 1), is_guess=not n_local)
     if "PMI_ID" in environment or "PMIX_RANK" in environment:  # mpiexec -pmi-port, or another launcher with PMIx
         own = _leading_int(environment.get("PMI_ID") or environment.get("PMIX_RANK", ""), 0)
         n_local = environment.get("MPI_LOCALNRANKS", "")
-        return Launch("a launcher with PMI", None, own, _leading_int(n_local, 1), not n_local)
+        return Launch(
+            "a launcher with PMI", n_ranks=None, rank=own, n_local=_leading_int(n_local, 1), is_guess=not n_local
+        )
     return Launch("none", None, 0, 1, is_guess=True)
 
 

@@ -63,9 +63,10 @@ def _of_hosts(hosts: Sequence[str], asked: int) -> Iterator[str]:
     counts = Counter(hosts)
     host, found = max(counts.items(), key=lambda item: abs(item[1] - asked))
     if found != asked and len(hosts) > 1:  # a rank may start a program that runs alone
+        nodes = "nodes" if len(counts) > 1 else "node"
         yield (
             f"each node was meant to have {asked} of the {len(hosts)} ranks, but {host} has {found}. The job uses "
-            f"{len(counts)} node{'s' * (len(counts) > 1)}, and its times are not those of the nodes that it asked for. "
+            f"{len(counts)} {nodes}, and its times are not those of the nodes that it asked for. "
             "Check that the launcher belongs to the MPI library, and gets the hosts of the job."
         )
 

@@ -70,7 +70,13 @@ class StepOutcome(NamedTuple):
             return cls(*pickle.loads(step_sum.notes[order.holder]))
         counted = tuple(step_sum.counted)
         last_counted = tuple(order.version if rank in counted else old for rank, old in enumerate(order.counted))
-        return cls(counted, order.behind, min(order.regulars or order.members), step_sum.notes, last_counted)
+        return cls(
+            counted=counted,
+            behind=order.behind,
+            leader=min(order.regulars or order.members),
+            notes=step_sum.notes,
+            last_counted=last_counted,
+        )
 
     def encoded(self) -> bytes:
         """Return it as the note of the rank that passes the step on."""
@@ -221,7 +227,7 @@ class PartialMean:
                 yield from self._end(order)
             else:
                 began_s = self._clock()
-                has_ended = yield from self._take_part(order, gradient, is_new, seconds, note(), review)
+                has_ended = yield from self._take_part(order, gradient, is_new, seconds, note=note(), review=review)
                 if order.behind:
                     self._times.observe_transfer(self._clock() - began_s, has_ended)
                 if has_ended:
@@ -289,7 +295,15 @@ class PartialMean:
         self._times.state_bytes = self._state.n_bytes(is_exact=False)
         held = 0 if self._held is None else self._held[0].version
         return self._agreement.ask(
-            self.version, self.step, self._counted, seconds, finishing, self._waiting, n_numbers, held, self._lacks_mean
+            self.version,
+            self.step,
+            counted=self._counted,
+            seconds=seconds,
+            finishing=finishing,
+            waiting=self._waiting,
+            n_numbers=n_numbers,
+            held=held,
+            lacks_mean=self._lacks_mean,
         )
 
     def _let_finish(self, rank: int, number: int) -> None:
@@ -298,7 +312,16 @@ class PartialMean:
         members = tuple(sorted((self._rank, rank)))
         answers = tuple(number if other == rank else 0 for other in range(self._n_ranks))
         order = Order(
-            version, self.version, self.step, members, (rank,), (), self._times.gradient_s, True, self._counted, answers
+            version=version,
+            base=self.version,
+            step=self.step,
+            members=members,
+            behind=(rank,),
+            regulars=(),
+            seconds=self._times.gradient_s,
+            finishing=True,
+            counted=self._counted,
+            answers=answers,
         )
         self._agreement.send(rank, Kind.ORDER, order.encoded())
         if rank in self.outboxes and self._final is not None:
@@ -469,7 +492,13 @@ class PartialMean:
         if self._sum is None or self._sum.version != version:
             mean = self._room.for_step(n_numbers, dtype)
             self._sum = StepSum(
-                version, members, self._rank, mean, self.outboxes, lambda: self._agreement.is_asked, self._halves
+                version,
+                members,
+                self._rank,
+                mean=mean,
+                outboxes=self.outboxes,
+                asked=lambda: self._agreement.is_asked,
+                halves=self._halves,
             )
             for message in self._early.pop(version, ()):
                 self._sum.receive(message)

@@ -134,7 +134,17 @@ class StepAgreement:
     def continue_order(self, version: int, step: int, counted: tuple[int, ...]) -> Order:
         """Return the order of the step after this state, if the last one stands."""
         self._seen, members = max(self._seen, version + 1), self.regulars
-        return Order(version + 1, version, step, members, (), members, self._times.gradient_s, False, counted)
+        return Order(
+            version=version + 1,
+            base=version,
+            step=step,
+            members=members,
+            behind=(),
+            regulars=members,
+            seconds=self._times.gradient_s,
+            finishing=False,
+            counted=counted,
+        )
 
     def give_up_order(self) -> None:
         """Note that the next step needs a new order."""
@@ -181,9 +191,21 @@ class StepAgreement:
         is_new_term = self._order_term != self._term  # other members may not know that yet
         self.give_up_order()
         self._n_reports += 1
-        own = version, step, seconds, finishing, counted, waiting, n_numbers, held
         needs_all = finishing or waiting == Waiting.ALWAYS or bool(self.finishers - self.failed)
-        self._report = Report(self._n_reports, self._seen, *own, self.quorum.n_voters, needs_all)
+        self._report = Report(
+            number=self._n_reports,
+            seen=self._seen,
+            version=version,
+            step=step,
+            seconds=seconds,
+            finishing=finishing,
+            counted=counted,
+            waiting=waiting,
+            n_numbers=n_numbers,
+            held=held,
+            n_voters=self.quorum.n_voters,
+            needs_all=needs_all,
+        )
         if self._coordinator in self._missing | self.failed:
             self._turn_to_next()
         else:
@@ -330,7 +352,9 @@ class StepAgreement:
             self.has_gone_on_alone = True
         seen = max(self._seen, *(report.seen for report in reports.values()))
         limit_s = seconds + self._times.slack_s(seconds)
-        order = Order.answering(reports, self._rank, self._n_ranks, seen, seconds, limit_s, finishing)
+        order = Order.answering(
+            reports, self._rank, self._n_ranks, seen=seen, seconds=seconds, limit_s=limit_s, finishing=finishing
+        )
         self._reports, self._quorum_s = {}, None
         # Any rank may still wait in an earlier step. This rank is last, as the order may end its term.
         for rank in (*self._outboxes, self._rank):

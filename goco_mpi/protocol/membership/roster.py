@@ -262,16 +262,16 @@ class Roster:
     def _send(self, ranks: Iterable[int], is_closed: bool = False, asks: bool = False, wanted_probe: int = 0) -> None:
         if not self.is_closed:
             report = RankReport(
-                dict(self.notes),
-                self.n_arrived,
-                self.n_passed,
-                self.missing,
-                self.agreed,
-                self.n_steps,
-                self.signs,
-                self._last_call,
-                is_closed,
-                asks,
-                wanted_probe,
+                notes=dict(self.notes),
+                n_arrived=self.n_arrived,
+                n_passed=self.n_passed,
+                missing=self.missing,
+                agreed=self.agreed,
+                n_steps=self.n_steps,
+                signs=self.signs,
+                last_call=self._last_call,
+                is_closed=is_closed,
+                asks=asks,
+                wanted_probe=wanted_probe,
             )
             self.outbox += [(rank, report) for rank in ranks]
