@@ -10,16 +10,15 @@ from goco_mpi.core.survival_odds import loss_probability, tolerated_failures
 from goco_mpi.data.tasks import notify
 from goco_mpi.errors import InputError
 from goco_mpi.linear.useful_nodes import GAIN_OF_LARGE_NODE, useful_cores, useful_nodes
-from goco_mpi.mpi import launcher
+from goco_mpi.mpi.process import launcher
 from goco_mpi.pieces.ranks import Ranks
 
 if TYPE_CHECKING:
     from goco_mpi.config.layout import Layout
     from goco_mpi.config.schema import RunConfig
-    from goco_mpi.data.extent import Extent
     from goco_mpi.data.peak_memory import PeakMemory
     from goco_mpi.data.run_samples import RunSamples
-    from goco_mpi.data.source import Source
+    from goco_mpi.data.source import Extent, Source
 
 MIB = 2**20
 MIN_GROWTH = 1.1

@@ -9,23 +9,20 @@ import math
 import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, Protocol, cast, override
 
 from goco_mpi.errors import DiskError, GocoError, hosts_text
-from goco_mpi.mpi.membership.mailbox import Label, Mailbox
+from goco_mpi.mpi.membership.mailbox import Label
+from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.presence import answers, attend, lock
+from goco_mpi.mpi.membership.shared_tasks import share_tasks
 from goco_mpi.mpi.membership.waiting import LONG_PAUSE_S
-from goco_mpi.mpi.polling import MAX_PAUSE_S, MIN_PAUSE_S, pause
-from goco_mpi.mpi.shared_tasks import share_tasks
+from goco_mpi.mpi.process.polling import MAX_PAUSE_S, MIN_PAUSE_S, pause
 from goco_mpi.pieces.ranks import Failure, Ranks, tried
 from goco_mpi.protocol.membership.attempts import Attempt, Attempts
 from goco_mpi.protocol.membership.limits import Phase
 from goco_mpi.protocol.membership.verdicts import SUSPECT_S
-
-if TYPE_CHECKING:
-    from goco_mpi.mpi.session import Session
-
 
 PAUSE_PER_WAIT = 0.2
 """Part of a wait by which sleeping may prolong it."""
@@ -46,10 +43,33 @@ class Work(enum.Enum):
     LOADING_BY_ROOT = "the same, but the root has all the work, and does not count as slow"
 
 
+class SessionRanks(Protocol):
+    """All ranks of a session, as far as `SomeRanks` needs them. `goco_mpi.mpi.session.Session` is such an object."""
+
+    rank: int
+    size: int
+    members: Members
+
+    @property
+    def absent(self) -> dict[int, str]:
+        """The hosts of the excluded ranks."""
+
+    @property
+    def share_cores(self) -> bool:
+        """Whether the node has fewer cores than ranks."""
+
+    @property
+    def poll_s(self) -> float:
+        """Seconds to sleep between two checks for messages."""
+
+    def in_call(self) -> contextlib.AbstractContextManager[None]:
+        """Mark a collective call that a rank may miss by its end."""
+
+
 class SomeRanks(Ranks):
     """The ranks of a session that are not late, numbered among themselves."""
 
-    def __init__(self, session: Session, late: Mapping[int, float]) -> None:
+    def __init__(self, session: SessionRanks, late: Mapping[int, float]) -> None:
         self._session = session
         self._set_late(late)
 
@@ -60,17 +80,17 @@ class SomeRanks(Ranks):
         self.rank = -1 if self._session.rank in late else self._on_time.index(self._session.rank)
 
     @property
+    @override
     def share_cores(self) -> bool:
-        """See `Ranks`."""
         return self._session.share_cores
 
+    @override
     def agreed(self, error: GocoError) -> GocoError:
-        """See `Ranks`."""
         error.agreed, error.silent = True, not self.root
         return error
 
+    @override
     def barrier(self) -> None:
-        """See `Ranks`."""
         self.gather(None)
 
 
@@ -79,7 +99,7 @@ class TimelyRanks(SomeRanks):
 
     Parameters
     ----------
-    session : Session
+    session : SessionRanks
     can_spare, late
         See `Attempts`.
     work : Work
@@ -87,7 +107,7 @@ class TimelyRanks(SomeRanks):
 
     def __init__(
         self,
-        session: Session,
+        session: SessionRanks,
         can_spare: Callable[[Collection[int]], bool] = lambda ranks: False,
         late: Mapping[int, float] = Ranks.late,
         work: Work = Work.SET_UP,
@@ -99,7 +119,7 @@ class TimelyRanks(SomeRanks):
         self._is_loading = self._root_reads or work is Work.LOADING
         self._excludes = work is Work.FIRST_LOOK
         self._rules = Attempts(presence.rules, can_spare, late)
-        self._mail = presence.mailbox = presence.mailbox or Mailbox(presence.comm)
+        self._mail = session.members.mailbox
         self._series = self._mail.first_label[0] + 1
         self._begin()
 
@@ -145,20 +165,20 @@ class TimelyRanks(SomeRanks):
                 hosts = hosts_text(self._presence.hosts_of(new))
                 sys.stderr.write(f"goco: {what} without {hosts}, which may join later.\n")
 
+    @override
     def can_spare(self, ranks: Collection[int]) -> bool:
-        """See `Ranks`."""
         return self._can_spare({*self.late, *(self._on_time[rank] for rank in ranks)})
 
+    @override
     def bypass(self, slowness: Mapping[int, float]) -> None:
-        """See `Ranks`."""
         self._confirm()
         self._rules.late = {**self.late, **{self._on_time[rank]: factor for rank, factor in slowness.items()}}
         self._set_late(self._rules.late)
         if self.is_late:
             raise _Interruption
 
+    @override
     def raise_first(self, failures: Sequence[Failure | None], own: Exception | None, any_error: bool) -> None:
-        """See `Ranks`."""
         self.bypass_faulty(failures)
         super().raise_first(failures, own, any_error)
 
@@ -177,26 +197,26 @@ class TimelyRanks(SomeRanks):
 
     # --- collective calls ---
 
+    @override
     def gather[T](self, part: T) -> list[T]:
-        """See `Ranks`."""
         return self._step([(self._on_time, part)], self._on_time)
 
+    @override
     def gather_on_root[T](self, part: T) -> list[T]:
-        """See `Ranks`."""
         return list(self.exchange({0: part}).values())
 
+    @override
     def broadcast[T](self, value: T, root: int = 0) -> T:
-        """See `Ranks`."""
         sent = [(self._on_time, value)] if self.rank == root else []
         return self._step(sent, [self._on_time[root]], is_alone=True)[0]
 
+    @override
     def exchange[T](self, parts: Mapping[int, T]) -> dict[int, T]:
-        """See `Ranks`."""
         sent = [([rank], [parts[place]] if place in parts else []) for place, rank in enumerate(self._on_time)]
         return {place: part for place, own in enumerate(self._step(sent, self._on_time)) for part in own}
 
+    @override
     def scatter[T](self, part: Callable[[int], T]) -> T:
-        """See `Ranks`."""
         label = self._next_label()
         if not self.root:
             return cast("T", self._collect(label, {}, self._on_time[:1], is_alone=True)[0])
@@ -205,8 +225,8 @@ class TimelyRanks(SomeRanks):
             self._collect(label, {}, [])
         return part(0)
 
+    @override
     def to_late[T](self, part: Callable[[int], T], senders: Iterable[int]) -> list[T]:
-        """See `Ranks`."""
         label = self._next_label()
         if self.is_late:
             return self._collect(label, {}, list(senders))
@@ -215,8 +235,9 @@ class TimelyRanks(SomeRanks):
         self._transfer()
         return []
 
+    @override
     def share_tasks[T](self, holders: Sequence[Sequence[int]], do: Callable[[int], T]) -> dict[int, T]:
-        """See `Ranks`. Fast ranks do the tasks of slow ones."""
+        """Divide tasks among their holders, so that fast ranks do the tasks of slow ones."""
         label = self._next_label()
 
         def announce(task: int, ranks: Iterable[int]) -> None:

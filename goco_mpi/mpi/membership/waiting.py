@@ -11,7 +11,7 @@ from typing import NoReturn
 from goco_mpi.errors import InputError, SilenceError, hosts_text
 from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.presence import Presence, answers, attend, lock
-from goco_mpi.mpi.polling import MAX_PAUSE_S, MIN_PAUSE_S
+from goco_mpi.mpi.process.polling import MAX_PAUSE_S, MIN_PAUSE_S
 from goco_mpi.protocol.membership.limits import ENDS, VARIABLE, Limit, Phase
 from goco_mpi.protocol.membership.roster import Standing
 from goco_mpi.protocol.membership.verdicts import Decision, Needs, WaitRules
@@ -94,7 +94,7 @@ class RankWait:
 
     @property
     def waited_s(self) -> float:
-        """See `WaitRules`."""
+        """The seconds that this wait has lasted, without long suspensions of this rank."""
         return self._rules.waited_s
 
     def until(self, condition: Callable[[], object], needs: Needs = len) -> None:

@@ -17,9 +17,9 @@ from goco_mpi.core.exchange.vector_exchange import VectorExchange
 from goco_mpi.core.methods.master import MASTER
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.mpi.membership.members import Members
-from goco_mpi.mpi.polling import waitsome_until
+from goco_mpi.mpi.process.polling import waitsome_until
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.run.engine import Engine
 from goco_mpi.run.gossip.driver import Transport

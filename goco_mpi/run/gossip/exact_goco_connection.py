@@ -10,8 +10,8 @@ from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.survivors import LOST_SHARD
 from goco_mpi.mpi.membership.members import Members
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.protocol.membership.limits import Phase
 from goco_mpi.protocol.observed_rounds import Rounds

@@ -11,7 +11,7 @@ from goco_mpi.core.exact_goco.method import ExactState
 from goco_mpi.core.exact_goco.rounds import ExactGocoRounds, TurnWork
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.linear.remaining_error import Assessment
-from goco_mpi.mpi.large_messages import broadcast
+from goco_mpi.mpi.membership.large_messages import broadcast
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.outcome import SOLVER_ENDS

@@ -11,8 +11,8 @@ from goco_mpi.core.exchange.wait_policy import message_deadline
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.errors import GocoError
 from goco_mpi.mpi.membership.presence import answers
+from goco_mpi.mpi.process.start import MPI
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
 from goco_mpi.run.gossip.gossip_transport import FaultTolerantTransport, GossipTransport
 
 
