@@ -8,6 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.config.layout import Layout
 from goco_mpi.record.events import NONE, Events
 from goco_mpi.report.message_ages import NOT_DUE
 from goco_mpi.report.timeline import MIXED, OFFERED, WAITED
@@ -195,3 +196,15 @@ def _overlap(edges: Array, begins: Array, ends: Array) -> Array:
     passed = np.ravel(np.column_stack([np.zeros(len(begins)), ends - begins])).cumsum()
     covered: Array = np.diff(np.interp(edges, knots, passed, left=0.0))
     return covered
+
+
+def computed_for(layout: Layout, events: Sequence[Events], round_: int | None = None) -> NDArray[np.int64]:
+    """Return how many pieces each rank (row) computed for each owner (column) in a round, by default in all rounds."""
+    counts = np.zeros((layout.n_workers, layout.n_workers), dtype=np.int64)
+    for rank, own in enumerate(events):
+        held = layout.placement.shards_of(rank)
+        rounds = own.rounds[:-1]
+        for step in range(len(rounds)) if round_ is None else np.flatnonzero(rounds == round_).tolist():
+            for place in own.finished_shards(step) or ():
+                counts[rank, layout.piece_holders.owner(held[place])] += 1
+    return counts

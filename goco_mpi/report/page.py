@@ -22,7 +22,7 @@ from goco_mpi.report.figures import line_style
 from goco_mpi.report.findings import find
 from goco_mpi.report.findings.overfitting import overfitting
 from goco_mpi.report.headline import description, headline, progress_text
-from goco_mpi.report.run_report import RunReport, changed_keys, is_about_model
+from goco_mpi.report.run_report import RunReport, changed_keys, is_about_model, shows
 from goco_mpi.report.scaling_notes import PADDED, is_padded
 
 if TYPE_CHECKING:
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
 
 LABELS = {"goco_mpi": "goco_mpi", "n_ranks": "ranks", "mpi_library": "MPI library", "mpi_standard": "MPI standard"}
 """Names for entries of the environment, where these are not the key with spaces for underscores."""
-EXACT_COUNTERS = ("rank", "host", "threads", "rows", "rounds", "wait_s", "wall_s", "load_s", "peak_mib", "failed")
-"""The columns of ``ranks.csv`` that the page shows for the default method."""
+MAIN_COUNTERS = ("rank", "host", "threads", "rows", "rounds", "wait_s", "wall_s", "load_s", "peak_mib", "failed")
+"""The columns of ``ranks.csv`` that the page shows for every engine."""
 MAX_LIST_LETTERS = 200
 
 
@@ -66,7 +66,7 @@ def build(runs: Sequence[RunReport], gap: float, bases: Sequence[str] = ()) -> s
         headline=headline(runs, gap),
         model=model,
         titles=titles,
-        all_exact=all(run.is_exact for run in runs),
+        shows_consensus=shows(runs, "consensus"),
         runs=[
             {
                 "name": run.name,
@@ -157,7 +157,7 @@ def _summary(run: RunReport, gap: float) -> list[str]:
         UNKNOWN if error is None else percent(error),
         _to_target(rounds, "{:.0f}", is_bound) if known else UNKNOWN,
         _to_target(seconds, "{:.3g} s", is_bound) if known else UNKNOWN,
-        UNKNOWN if run.is_exact else number_cell(result.get("consensus_distance"), "{:.2g}"),
+        number_cell(result.get("consensus_distance"), "{:.2g}") if "consensus" in run.engine.parts else UNKNOWN,
         run.record.score_text or UNKNOWN,
         run.record.baseline_text or UNKNOWN,
         number_cell(100 * facts.waiting if run.n_ranks > 1 else None, "{:.0f} %"),
@@ -202,7 +202,7 @@ def _missing(run: RunReport) -> list[str]:
     notes = [f"{names[key]}: {reason}" for key, reason in run.missing.items() if key in names]
     if is_padded(run.record):
         notes.append(PADDED)
-    if run.measure == "loss" and not (run.is_exact or run.record.has_own_model):
+    if run.measure == "loss" and "optimum" in run.engine.parts and not run.record.has_own_model:
         asked = run.record.run["config"].get("record", {}).get("optimum")
         reason = "The optimum was not found." if asked else "The run was made with record.optimum = false."
         notes.append(f"Remaining error: {reason}")
@@ -212,7 +212,7 @@ def _missing(run: RunReport) -> list[str]:
 def _ranks(run: RunReport) -> Cells:
     """Return the table of the ranks of a run."""
     rows = run.record.ranks
-    columns = [name for row in rows[:1] for name in row if name in EXACT_COUNTERS or not run.is_exact]
+    columns = [name for row in rows[:1] for name in row if name in MAIN_COUNTERS or "counters" in run.engine.parts]
     cells = [[_cell(row.get(name)) for name in columns] for row in rows]
     return without_empty_columns([name.replace("_", " ") for name in columns], cells)
 

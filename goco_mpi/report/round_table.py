@@ -13,8 +13,9 @@ from goco_mpi.errors import InputError
 from goco_mpi.record.events import Events
 from goco_mpi.record.host_shares import recorded_layout
 from goco_mpi.record.run_directory import RunRecord, read_tables
-from goco_mpi.report import message_ages, standby_work
+from goco_mpi.report import activity, message_ages
 from goco_mpi.report.console import table_console
+from goco_mpi.report.engines import engine_of
 from goco_mpi.report.timeline import MIXED, OFFERED, WAITED, read_events
 
 NO_TIMELINE = "For whom the ranks waited is only known of a run with record.timeline = true."
@@ -36,12 +37,13 @@ def print_round(run: RunRecord, round_: int) -> None:
 
     topology, events = read_events(run)
     layout = recorded_layout(run, readable_config(run.run["config"]), len(events))
-    if not topology.edges and layout.method.exchange != "standby":
+    has_steps = "steps" in engine_of(run.run["config"], layout).parts
+    if has_steps and not topology.edges:
         raise InputError(f"--round needs a run with gossip. The ranks of {str(run.path)!r} had no neighbours.")
     last = max(int(own.rounds[:-1].max(initial=0)) for own in events)
     if not 0 <= round_ <= last:
         raise InputError(f"--round must be a round of the run, from 0 to {last}. Got {round_}.")
-    if layout.method.exchange == "standby":
+    if not has_steps:
         _print_pieces(run, layout, events, round_)
         return
     timed = (run.path / "timeline.npz").exists()
@@ -77,10 +79,7 @@ def _print_pieces(run: RunRecord, layout: Layout, events: Sequence[Events], roun
     table = Table(header_style="bold", title=f"{run.name}, round {round_}", title_justify="left")
     for title in ("rank", "own pieces", "computed by it", "computed for other ranks"):
         table.add_column(title)
-    computed = np.zeros((layout.n_workers, layout.n_workers), dtype=np.int64)
-    for rank, owner, _ in standby_work.pieces(layout, events, round_):
-        computed[rank, owner] += 1
-    for rank, row in enumerate(computed):
+    for rank, row in enumerate(activity.computed_for(layout, events, round_)):
         others = [f"{row[owner]} of rank {owner}" for owner in np.flatnonzero(row).tolist() if owner != rank]
         n_own = len(layout.piece_holders.own(rank))
         table.add_row(str(rank), str(n_own), str(row[rank]), ", ".join(others))
@@ -133,7 +132,8 @@ class Link:
     def _used(self, step: int) -> str:
         if (age := int(self.ages[step])) == message_ages.UNKNOWN:
             return "none"
-        return f"{age} round{'s' * (age > 1)} {'later' if self.has_schedule else 'old'}" if age else "of this round"
+        rounds = "1 round" if age == 1 else f"{age} rounds"
+        return f"{rounds} {'later' if self.has_schedule else 'old'}" if age else "of this round"
 
     def _lateness(self, times: NDArray[np.float64], step: int) -> str:
         """Return that the message was late, and when the next one of the neighbour arrived."""

@@ -13,7 +13,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.config.default_method import EXACT
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.own_model_keys import has_own_model, is_used
 from goco_mpi.config.readable_config import readable_config
@@ -26,9 +25,10 @@ from goco_mpi.record.gradient_seconds import mean_gradient_s
 from goco_mpi.record.host_shares import recorded_layout
 from goco_mpi.record.result_table import has_nearly_converged
 from goco_mpi.record.run_directory import RunRecord, read_run, read_tables
-from goco_mpi.report import activity, message_ages, standby_work
+from goco_mpi.report import activity, message_ages
 from goco_mpi.report.activity import SLOW_GRADIENT_RATIO, Activity
 from goco_mpi.report.curves import follows_missing_rows, measure, progress_of
+from goco_mpi.report.engines import Engine, Part, engine_of
 from goco_mpi.report.findings import RunFacts
 
 N_INTERVALS = 240
@@ -96,14 +96,9 @@ class RunReport:
         return self.result.get("wall_s") is not None
 
     @property
-    def is_exact(self) -> bool:
-        """Whether the run has the default method, in which all ranks have the same parameters."""
-        return bool(self.record.run["config"].get("method", {}).get("kind") == EXACT)
-
-    @property
-    def exchange(self) -> str:
-        """Type of communication, as `Method.exchange`, or ``models`` for exact GOCO; empty if unknown."""
-        return "" if self.layout is None else "models" if self.layout.grid else self.layout.method.exchange
+    def engine(self) -> Engine:
+        """The sentences, advice and figures of the run's engine."""
+        return engine_of(self.record.run["config"], self.layout)
 
     @property
     def measure(self) -> str:
@@ -113,7 +108,7 @@ class RunReport:
     @cached_property
     def spectral_gap(self) -> float | None:
         """Spectral gap of the mixing matrix, or of a period of the schedule; None without gossip."""
-        if self.layout is None or self.exchange != "gossip":
+        if self.layout is None or self.engine.no_gossip:
             return None
         return mixing_matrix.spectral_gap(self.layout.mixing_matrix)
 
@@ -167,12 +162,8 @@ class RunReport:
     @cached_property
     def age_fractions(self) -> tuple[Array, float] | None:
         """Fraction of the neighbours' vectors for each age, and fraction that was not used; None if unknown."""
-        if self.exchange not in ("", "gossip"):
-            self.missing["ages"] = (
-                "Exact GOCO uses a model of any age."
-                if self.exchange == "models"
-                else "This method does not use gossip."
-            )
+        if self.layout is not None and self.engine.no_gossip:
+            self.missing["ages"] = self.engine.no_gossip
             return None
         if self.ages is None or self.config is None:
             return None
@@ -196,7 +187,7 @@ class RunReport:
     def gradient_s(self) -> Array:
         """Mean duration of a gradient on each rank, shape (n_ranks,); NaN if unknown or if it finished none."""
         n_pieces = None
-        if self.exchange in ("standby", "models") and self.layout is not None:
+        if not self.engine.computes_all_replicas and self.layout is not None:
             n_pieces = max(self.layout.placement.n_shards // self.n_ranks, 1)
         return np.array([mean_gradient_s(row, n_pieces) for row in self.record.ranks])
 
@@ -222,7 +213,7 @@ class RunReport:
         """The seconds that each rank spent on each activity. The solver of the default method counts as computing."""
         columns = ("compute_s", "wait_s", "wall_s")
         computing, waiting, total = (np.array([row[key] for row in self.record.ranks]) for key in columns)
-        if self.is_exact:
+        if self.engine.has_solver:
             return {"computing": total - waiting, "waiting": waiting}
         rest = np.maximum(total - computing - waiting, 0.0)
         return {"computing": computing, "waiting": waiting, "messages, mixing": rest}
@@ -233,6 +224,7 @@ class RunReport:
         first = max(np.flatnonzero(follows_missing_rows(progress)), default=0)
         history = {name: column[first:] for name, column in progress.items()}
         facts: dict[str, Any] = {
+            "engine": self.engine,
             "rounds": history["round"],
             "values": history[self.measure],
             "loss_start": float(history["loss_start"][0]),
@@ -248,8 +240,6 @@ class RunReport:
             "searches": searches(self.record),
             "has_own_model": self.record.has_own_model,
         }
-        if self.is_exact:
-            facts["exchange"] = "standby"  # also if the config cannot be read
         start, optimum = result.get("loss_reference", result.get("loss_start")), result.get("loss_optimum")
         if start is not None and optimum is not None:
             facts["scale"] = start - optimum
@@ -258,7 +248,7 @@ class RunReport:
         if self.timed:
             facts["waiting"] = median_rate(self.record, "wait_s")
             facts["computing"] = median_rate(self.record, "compute_s")
-            if self.is_exact:
+            if self.engine.has_solver:
                 facts["solving"] = 1.0 - facts["waiting"] - facts["computing"]
                 facts["computing"] = 1.0 - facts["waiting"]
             rounds = history["round"][-1] - history["round"][0]
@@ -280,13 +270,11 @@ class RunReport:
 
     def _config_facts(self, config: RunConfig, layout: Layout) -> dict[str, Any]:
         """Return the facts that follow from the config."""
-        waits = layout.method.exchange == "allreduce" or config.method.message_deadline_s == math.inf
         facts: dict[str, Any] = {
-            "exchange": self.exchange,
             "method": self.record.experiment["method.kind"],
             "late": config.method.late_gradients,
             "solver": config.method.solver,
-            "waits": bool(layout.placement.replication.max() == 1) if self.is_exact else waits,
+            "waits": self.engine.waits(config, layout),
             "n_shards": layout.placement.n_shards,
             "replication": round(float(layout.placement.replication.mean())),
             "minibatches": config.method.batch_size is not None,
@@ -308,9 +296,9 @@ class RunReport:
 
     def _taken_over(self) -> dict[int, float]:
         """Return the fraction of each rank's pieces of a standby sum that other ranks computed, if there were any."""
-        if self.exchange not in ("standby", "models") or self.layout is None or self.events is None:
+        if self.engine.computes_all_replicas or self.layout is None or self.events is None:
             return {}
-        computed = standby_work.computed_for(self.layout, self.events)
+        computed = activity.computed_for(self.layout, self.events)
         others, own = computed.sum(axis=0) - computed.diagonal(), computed.diagonal()
         return {rank: float(others[rank] / (others[rank] + own[rank])) for rank in np.flatnonzero(others).tolist()}
 
@@ -345,7 +333,12 @@ def read(path: Path) -> RunReport:
 
 def is_about_model(runs: Sequence[RunReport]) -> bool:
     """Return whether the report of some runs begins with a model, and not with their speed."""
-    return len(runs) == 1 and runs[0].is_exact
+    return len(runs) == 1 and not shows(runs, "costs")
+
+
+def shows(runs: Sequence[RunReport], part: Part) -> bool:
+    """Return whether the page of some runs has a part that depends on their engines."""
+    return any(part in run.engine.parts for run in runs)
 
 
 def searches(run: RunRecord) -> bool:

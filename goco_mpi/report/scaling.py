@@ -16,6 +16,7 @@ from goco_mpi.config.readable_config import readable_config
 from goco_mpi.errors import InputError
 from goco_mpi.record.run_directory import RunRecord, read_run
 from goco_mpi.report.curves import cost_to, is_upper_bound, measure, progress_of, resolution
+from goco_mpi.report.engines import engine_of
 from goco_mpi.report.scaling_notes import (
     PADDED,
     StudyRun,
@@ -237,7 +238,8 @@ def _method_labels(runs: Sequence[RunRecord]) -> list[str]:
     """Return the method of each run, with the keys by which runs of the same method differ."""
     kinds = [str(run.run["config"]["method"]["kind"]) for run in runs]
     settings = [_settings(run) for run in runs]
-    _mark_default_copies([(run, own) for run, own, kind in zip(runs, settings, kinds, strict=True) if kind == "lbfgs"])
+    pairs = zip(runs, settings, strict=True)
+    _mark_default_copies([(run, own) for run, own in pairs if engine_of(run.run["config"]).has_solver])
     slowness = [slowness_of(run.run["config"]["inject"]) for run in runs]
     drop_derived_keys(settings, list(zip(kinds, slowness, strict=True)))
     labels = []

@@ -12,7 +12,7 @@ from goco_mpi.report.activity import SLOW_GRADIENT_RATIO, RankState
 from goco_mpi.report.comparison import history_of
 from goco_mpi.report.curves import COSTS, LABELS, has_cost, measure, relative
 from goco_mpi.report.figures import WIDTH, inline_svg, plot_curves
-from goco_mpi.report.run_report import RunReport, is_about_model
+from goco_mpi.report.run_report import RunReport, is_about_model, shows
 from goco_mpi.upgrade.step_rules import has_present_stated_rates
 
 if TYPE_CHECKING:
@@ -60,13 +60,15 @@ class RunFigures:
 def progress(runs: Sequence[RunReport]) -> list[PageFigure]:
     """Return the progress of all runs against each cost, and their consensus distance."""
     column = measure(run.record.history for run in runs)
-    if all(run.is_exact for run in runs) and not any(map(_has_curve, runs)):
+    if not shows(runs, "costs") and not any(map(_has_curve, runs)):
         return []
-    costs = ["round", *["wall_s"] * runs[0].timed] if is_about_model(runs) else list(COSTS)
+    costs = list(COSTS)
+    if is_about_model(runs):
+        costs = ["round", "wall_s"] if runs[0].timed else ["round"]
     figures = [
         _progress(runs, cost, column, f"{LABELS[column].capitalize()} against {COSTS[cost][0]}") for cost in costs
     ]
-    if all(run.is_exact for run in runs):
+    if not shows(runs, "consensus"):
         return figures
     caption = "Consensus distance: root mean square distance of the ranks' parameters from their mean"
     return [*figures, _progress(runs, "round", "consensus_distance", caption)]
@@ -74,7 +76,7 @@ def progress(runs: Sequence[RunReport]) -> list[PageFigure]:
 
 def _has_curve(run: RunReport) -> bool:
     """Return whether the history has enough rows, and belongs to a single fit."""
-    has_several_fits = run.record.run["config"]["method"]["kind"] == "lbfgs" and {"path", "refit"} & run.result.keys()
+    has_several_fits = run.engine.has_solver and {"path", "refit"} & run.result.keys()
     return len(run.record.history["round"]) >= MIN_POINTS and not has_several_fits
 
 
@@ -101,19 +103,20 @@ def _progress(runs: Sequence[RunReport], cost: str, column: str, caption: str) -
 
 def activity(run: RunReport, place: int) -> RunFigures:
     """Return the activity of the ranks, their use of time, and their completion rates if these can differ."""
-    if run.is_exact and (run.n_ranks == 1 or not run.timed):
+    shows_steps = "steps" in run.engine.parts  # otherwise only the times of several ranks
+    if not shows_steps and (run.n_ranks == 1 or not run.timed):
         return RunFigures(run.name, place, [], [])
     figures, legend = [], []
     found = run.activity
-    if found is not None and (found.timed or not run.is_exact):
+    if found is not None and (found.timed or shows_steps):
         figures.append(_activity_map(run, place))
         states = set(np.unique(found.states).tolist())
         legend = [rank_figures.STATES[state] for state in rank_figures.STATES if int(state) in states]
         legend += [rank_figures.SUSPECTED] if found.suspected.any() else []
-    elif not run.is_exact:
+    elif shows_steps:
         figures.append(PageFigure(None, f"The activity of the ranks is unknown. {run.missing['activity']}"))
     figures.append(_time_use(run, place))
-    if not run.is_exact:
+    if "completion" in run.engine.parts:
         figures.append(_completion(run, place))
     return RunFigures(run.name, place, figures, legend)
 
@@ -123,7 +126,7 @@ def _time_use(run: RunReport, place: int) -> PageFigure:
         return PageFigure(None, f"The use of time is unknown. {run.missing['seconds']}")
     facts = run.facts()
     alt = f"Median rank: computing {100 * facts.computing:.0f} %, waiting {100 * facts.waiting:.0f} %."
-    included = "the solver" if run.is_exact else "the messages that are handled during a gradient"
+    included = "the solver" if run.engine.has_solver else "the messages that are handled during a gradient"
     caption = f"Use of time. Computing includes {included}."
     return PageFigure(_markup(rank_figures.time_use(run, f"time-{place}")), caption, alt)
 
@@ -160,12 +163,7 @@ def _activity_map(run: RunReport, place: int) -> PageFigure:
         caption = "Activity of the ranks. "
         if run.n_ranks <= rank_figures.MAX_LABELLED_RANKS:
             caption += "If a rank was in several states in an interval, the height of the row is divided among them. "
-        caption += f"Slow: a gradient took more than {SLOW_GRADIENT_RATIO:g} times as long as usual."
-        if not run.is_exact:
-            caption += (
-                " Skipped: most neighbours mixed without its vector of the round. Suspected (the stripe below): most "
-                "neighbours did not wait for it."
-            )
+        caption += f"Slow: a gradient took more than {SLOW_GRADIENT_RATIO:g} times as long as usual.{run.engine.states}"
     n_more = len(described) - MAX_DESCRIBED_RANKS
     more = [f"and {n_more} more"] if n_more > 0 else []
     alt = "; ".join(described[:MAX_DESCRIBED_RANKS] + more) or "No rank was late for long"
@@ -176,7 +174,7 @@ def _activity_map(run: RunReport, place: int) -> PageFigure:
 
 def _weights(run: RunReport) -> str:
     """Return how the encoding weights depend on the completion rates; empty for methods without such weights."""
-    if run.config is None or run.layout is None or run.exchange != "gossip":
+    if run.config is None or run.layout is None or run.engine.no_gossip:
         return ""
     text, rates = " Encoding weights compensate for rates below 1.", run.config.method.rates
     if rates != "stated":
@@ -192,7 +190,7 @@ def _weights(run: RunReport) -> str:
 
 def ages(runs: Sequence[RunReport]) -> list[PageFigure]:
     """Return the ages of the vectors that were mixed."""
-    if all(run.is_exact for run in runs):
+    if not shows(runs, "ages"):
         return []
     described, figures = [], []
     for run in runs:
@@ -213,7 +211,7 @@ def ages(runs: Sequence[RunReport]) -> list[PageFigure]:
 
 def layouts(runs: Sequence[RunReport]) -> list[RunFigures]:
     """Return graph, placement and coverage of each run."""
-    if all(run.is_exact for run in runs):
+    if not shows(runs, "layout"):
         return []
     return [RunFigures(run.name, place, _layout(run, place), []) for place, run in enumerate(runs)]
 
@@ -223,10 +221,10 @@ def _layout(run: RunReport, place: int) -> list[PageFigure]:
         return [PageFigure(None, f"Graph and placement are unknown. {run.missing['layout']}")]
     topology, held = run.layout.topology, run.layout.placement
     figures = []
-    if run.exchange in ("allreduce", "standby"):
+    if not run.engine.graph_title:
         figures.append(PageFigure(None, "There is no graph, as each round is a sum over all ranks."))
     else:
-        kind = "groups" if run.exchange == "models" else run.config.topology.kind
+        kind = run.engine.graph_kind(run.config)
         alt = f"{kind} of {run.n_ranks} ranks, {len(topology.edges)} edges."
         gap, period = "", 1
         if (schedule := topology.changing) is not None:
@@ -234,11 +232,10 @@ def _layout(run: RunReport, place: int) -> list[PageFigure]:
             n_messages = schedule.n_messages(period) / period / run.n_ranks
             gap = f" These are the links of all rounds; a rank sends on {n_messages:.3g} of them per round."
         if run.spectral_gap is not None:
-            of_period = f" for a period of {period} rounds" * (period > 1)
+            of_period = f" for a period of {period} rounds" if period > 1 else ""
             gap += f" Spectral gap {run.spectral_gap:.3g}{of_period}: {_agreement(run.spectral_gap, period)}"
-        title = "Workers and their master, rank 0" if run.exchange == "central" else "Graph of the ranks"
         caption = (
-            f"{title}: {kind.replace('_', ' ')}, "
+            f"{run.engine.graph_title}: {kind.replace('_', ' ')}, "
             f"{_range(topology.degrees, 'neighbour')} per rank, diameter {topology.diameter}.{gap}"
         )
         if np.isfinite(run.completion).any():

@@ -6,6 +6,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from goco_mpi.report.engines import Allreduce, ExactSums, Gossip, Master
 from goco_mpi.report.findings import Finding, RunFacts, find
 
 ROUNDS = np.arange(0.0, 301.0, 10.0)
@@ -17,6 +18,7 @@ def facts(**changes: Any) -> RunFacts:
     """Return the facts of a run that converged without problems, with some changes."""
     return dataclasses.replace(
         RunFacts(
+            engine=Gossip(),
             waiting=0.05,
             computing=0.9,
             late_fraction=0.0,
@@ -77,10 +79,10 @@ def test_slowest_ranks_are_named_first() -> None:
 def test_suggestions_against_waiting_depend_on_the_method() -> None:
     waiting = {"waiting": 0.7, "computing": 0.3}
     for changes, words in (
-        ({"exchange": "allreduce", "method": "allreduce", "waits": True}, 'method.kind = "goco"'),
-        ({"exchange": "central", "method": "gradient_coding"}, "placement.replication"),
-        ({"exchange": "central", "method": "gradient_coding"}, 'method.kind = "sgc"'),
-        ({"exchange": "central", "method": "sgc"}, "method.gradient_deadline_s"),
+        ({"engine": Allreduce(), "method": "allreduce", "waits": True}, 'method.kind = "goco"'),
+        ({"engine": Master(), "method": "gradient_coding"}, "placement.replication"),
+        ({"engine": Master(), "method": "gradient_coding"}, 'method.kind = "sgc"'),
+        ({"engine": Master(), "method": "sgc"}, "method.gradient_deadline_s"),
         ({"waits": True}, "leave out `method.message_deadline_s`"),
         ({}, "a shorter deadline: `method.message_deadline_s`"),
     ):
@@ -98,14 +100,14 @@ def test_less_replication_is_suggested_only_without_late_gradients() -> None:
 
 
 def test_copies_of_an_exact_sum_cost_no_gradients() -> None:
-    one = of("computing", find(facts(exchange="standby", method="lbfgs")))
+    one = of("computing", find(facts(engine=ExactSums(), method="lbfgs")))
     assert "gradient work" not in one.text
     assert not [text for text in one.tries if "replication" in text or "batch_size" in text]
 
 
 def test_more_ranks_are_advised_only_if_passes_dominate() -> None:
     def tries(**changes: Any) -> tuple[str, ...]:
-        return of("computing", find(facts(exchange="standby", method="lbfgs", **changes))).tries
+        return of("computing", find(facts(engine=ExactSums(), method="lbfgs", **changes))).tries
 
     assert "more ranks" in tries(solving=0.1)[0]
     assert tries(solving=0.8) == tries(computing=0.6, waiting=0.4) == ()
@@ -215,4 +217,4 @@ def test_heterogeneity_depends_on_deviation_of_gradients(
 
 
 def test_allreduce_has_no_finding_about_shards() -> None:
-    assert not {"heterogeneity", "mixing"} & set(kinds(exchange="allreduce", method="allreduce", dissimilarity=4.0))
+    assert not {"heterogeneity", "mixing"} & set(kinds(engine=Allreduce(), method="allreduce", dissimilarity=4.0))

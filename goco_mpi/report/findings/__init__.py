@@ -5,7 +5,7 @@ There are two questions. Where did the *seconds* of a round go: waiting, computi
 (heterogeneity) or by noise? If the record does not answer a question, the finding says so.
 """
 
-from goco_mpi.report.findings.convergence import differences, progress
+from goco_mpi.report.findings.convergence import progress
 from goco_mpi.report.findings.facts import Finding, RunFacts
 from goco_mpi.report.findings.time_use import seconds
 
@@ -14,4 +14,4 @@ __all__ = ["Finding", "RunFacts", "find"]
 
 def find(facts: RunFacts) -> list[Finding]:
     """Return the findings about a run: first about its seconds, then about its rounds."""
-    return [*seconds(facts), *progress(facts), *differences(facts)]
+    return [*seconds(facts), *progress(facts), *facts.engine.differences(facts)]

@@ -2,15 +2,22 @@
 
 import math
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods import is_outside_method, method_class
 
+if TYPE_CHECKING:
+    from goco_mpi.report.engines import Engine
+
 MIN_LATE_FRACTION = 0.01
 """Fraction of late gradients from which a finding mentions them."""
+MIN_ROWS = 4
+"""Rows of a history from which it shows the progress."""
+MIN_WAITING = 0.2
+"""Fraction of the time from which waiting is reported even if it is not the largest part."""
 
 Kind = Literal[
     "waiting",
@@ -53,7 +60,7 @@ class RunFacts:
 
     Attributes
     ----------
-    exchange : {'gossip', 'allreduce', 'central', 'standby', 'models'}
+    engine : Engine
     method, late : str
     solver : str or None
     waits : bool
@@ -101,7 +108,7 @@ class RunFacts:
         Whether the model is one of the user, for which there is no optimum, plan or exact solver.
     """
 
-    exchange: str = "gossip"
+    engine: Engine
     method: str = "goco"
     late: str = "drop"
     solver: str | None = None
@@ -150,4 +157,17 @@ class RunFacts:
     @property
     def on_fixed_graph(self) -> str:
         """The end of a suggestion that a schedule does not allow; empty without a schedule."""
-        return ", on a graph that does not change" * self.has_schedule
+        return ", on a graph that does not change" if self.has_schedule else ""
+
+    @property
+    def more_rounds(self) -> str:
+        """The suggestion with which the run gets more rounds."""
+        if self.stopped_by == "rounds":  # rounds may switch off "auto"
+            return "more `rounds`, with `model.search = true`" if self.searches else "more `rounds`"
+        table = "stop." if self.stopped_by in ("target_loss", "gradient_norm", "time_limit_s") else ""
+        return f"a later end, as the run was stopped by `{table}{self.stopped_by}`"
+
+    @property
+    def is_mostly_solving(self) -> bool:
+        """Whether the solver took longer than the passes over the rows."""
+        return self.solving > self.computing / 2.0

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
+from goco_mpi.report.engines import engine_of
 from goco_mpi.report.findings.facts import Finding
 from goco_mpi.report.penalty_path import loss_measure
 
@@ -21,8 +22,9 @@ def overfitting(run: Mapping[str, Any]) -> list[Finding]:
     )
     penalty = "l1" if config["model"]["l1"] else "l2"
     choice = f"path.penalty={penalty}" if config["model"]["l1"] or config["model"]["positive"] else "model.search=true"
-    can_choose = config["method"]["kind"] == "lbfgs" and config["stop"]["target_loss"] is None
-    way = f"a larger `model.{penalty}`" + f", or choose it with `--set {choice}`" * can_choose
+    way = f"a larger `model.{penalty}`"
+    if engine_of(config).has_solver and config["stop"]["target_loss"] is None:
+        way += f", or choose it with `--set {choice}`"
     if config["model"].get("standard_errors"):
         way = "fewer columns or pairs, or merge rare values, as standard errors allow no penalty"
     return [Finding("overfitting", "The model overfits", text, (way,))]
