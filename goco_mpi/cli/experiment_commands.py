@@ -82,7 +82,7 @@ def print_result(out: Path) -> None:
     for line in filter(None, (*of_fit, run.rank_error_text, slow_text(result), absence, advice)):
         print(line)
     if "overfitting" in result:
-        from goco_mpi.report.findings.overfitting import overfitting, sentence
+        from goco_mpi.report.penalty_path import overfitting, sentence
 
         print(sentence(overfitting(run.run)[0]).replace("`", ""))
     if "job_s" in result:

@@ -141,12 +141,12 @@ def _with_warning(record: RunRecord) -> RunRecord:
 
 def _compare_sizes(options: argparse.Namespace) -> int:
     """Print the time on each number of ranks, and draw the figure."""
-    from goco_mpi.report import scaling, scaling_figure, scaling_table
+    from goco_mpi.report import scaling, scaling_output
 
     study = scaling.read_study(options.runs, options.gap)
-    scaling_table.print_study(study)
+    scaling_output.print_study(study)
     if options.figure:
-        scaling_figure.save_study(study, options.figure, options.title)
+        scaling_output.save_study(study, options.figure, options.title)
         print(f"figure in {options.figure}")
     return 0
 

@@ -9,7 +9,7 @@ from goco_mpi.record.problems import absence_text
 from goco_mpi.record.result_table import absent_ranks
 from goco_mpi.report.curves import cost_to, is_upper_bound, percent, progress_of
 from goco_mpi.report.findings.convergence import progress
-from goco_mpi.report.findings.overfitting import overfitting, sentence
+from goco_mpi.report.penalty_path import overfitting, sentence
 from goco_mpi.report.run_report import RunReport, searches
 
 

@@ -20,8 +20,8 @@ from goco_mpi.report.console import UNKNOWN, Cells, number_cell, split_code, wit
 from goco_mpi.report.curves import at_most, cost_to, is_upper_bound, percent, progress_of
 from goco_mpi.report.figures import line_style
 from goco_mpi.report.findings import find
-from goco_mpi.report.findings.overfitting import overfitting
 from goco_mpi.report.headline import description, headline, progress_text
+from goco_mpi.report.penalty_path import overfitting
 from goco_mpi.report.run_report import RunReport, changed_keys, is_about_model, shows
 from goco_mpi.report.scaling_notes import PADDED, is_padded
 

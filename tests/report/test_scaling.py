@@ -260,7 +260,7 @@ def test_weak_scaling_has_linear_axes_and_no_empty_column(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     panels: list[Any] = []
-    monkeypatch.setattr("goco_mpi.report.scaling_figure.save", lambda figure, path: panels.extend(figure.axes))
+    monkeypatch.setattr("goco_mpi.report.scaling_output.save", lambda figure, path: panels.extend(figure.axes))
     for n_ranks in (2, 4):
         write(tmp_path / str(n_ranks), n_ranks, 2.0, n_samples=1000 * n_ranks)
     assert main(["report", str(tmp_path), "--scaling", "--figure", str(tmp_path / "a.png")]) == 0
