@@ -9,7 +9,7 @@
 #SBATCH --time=01:00:00
 #SBATCH --output=%x-%j.out
 #SBATCH --open-mode=append
-# The job outlives a frozen node. If that node runs this script, the job stays until its time limit or scancel.
+# The job outlives an unresponsive node. If that node runs this script, the job stays until its time limit or scancel.
 #SBATCH --no-kill
 
 program=("${1:?give the Python program after the script}" "${@:2}")

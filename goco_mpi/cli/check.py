@@ -193,7 +193,7 @@ def _cores(n_entries: float, n_params: int, is_sparse: bool, n_streams: float, n
 def _failures(placement: Placement) -> str:
     """Return how many ranks may fail, and how likely a loss of data is if more do."""
     n_safe = tolerated_failures(placement)
-    safe = f"copies cover any {n_safe} rank{'s' * (n_safe > 1)}" if n_safe else "some shards have no copy"
+    safe = f"replicas cover any {n_safe} rank{'s' * (n_safe > 1)}" if n_safe else "some shards have no second replica"
     chance = loss_probability(placement, FAILURE_RATE)
     risk = f"if each fails with {100 * FAILURE_RATE:g} % probability, the run loses a shard with {100 * chance:.2g} %"
     return f"{safe}; {risk}"

@@ -347,7 +347,7 @@ def _check_method(config: RunConfig) -> None:
     if method.has_standby_holders and config.stop.on_lost_shard == "continue":
         raise InputError(
             f"{kind} needs all data. Got stop.on_lost_shard = 'continue'. Leave it out: the run then ends when the "
-            "last copy of a shard is lost."
+            "last replica of a shard is lost."
         )
     waits = method.exchange == "gossip" and "message_deadline_s" not in config.method.__struct_fields__
     if waits and np.any(config.inject.message_loss):

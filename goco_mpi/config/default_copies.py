@@ -31,7 +31,7 @@ def default_copies(config: RunConfig, n_ranks: int, max_copies: float = math.inf
     >>> default_copies(RunConfig(placement=PlacementConfig(ranks_per_node=8)), 1024)
     (3, 'several of 128 nodes may be slow or stopped at the same time')
     >>> default_copies(RunConfig(), 8, max_copies=1.9)
-    (1, 'more copies do not fit into the memory of the nodes; all ranks wait for the slowest')
+    (1, 'more replicas do not fit into the memory of the nodes; all ranks wait for the slowest')
     """
     section = config.placement
     per_node = section.ranks_per_node or 1
@@ -39,7 +39,7 @@ def default_copies(config: RunConfig, n_ranks: int, max_copies: float = math.inf
     copies = max(1, int(min(wanted, max_copies)))
     if copies < wanted:
         waits = "; all ranks wait for the slowest" if copies == 1 else ""
-        return copies, f"more copies do not fit into the memory of the nodes{waits}"
+        return copies, f"more replicas do not fit into the memory of the nodes{waits}"
     if copies <= 2:
         return copies, "one rank may be slow or stopped"
     n_nodes = len(set(section.nodes)) or math.ceil(n_ranks / per_node)

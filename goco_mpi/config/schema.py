@@ -167,7 +167,7 @@ class PlacementConfig(Table, frozen=True):
 
     kind: Annotated[str, one_of(*placement.KINDS)] = "pairwise_balanced"
     """Rule by which shards are placed. ``uncoded``: each shard on one rank. ``in_order``: the first shards on rank 0,
-    the next on rank 1, and their copies on the following ranks. The other rules choose ranks at random."""
+    the next on rank 1, and further replicas on the following ranks. The other rules choose ranks at random."""
     replication: Ranks | None = None
     """Number of ranks that hold each shard. Default: 2, and 3 for ``lbfgs`` on more than 100 nodes. With ``uncoded``
     always 1."""

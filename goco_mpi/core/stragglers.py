@@ -47,12 +47,12 @@ class Injection(Table, frozen=True):
     message_loss: Annotated[Probability | tuple[Probability, ...], only_with("inject.kind", *KINDS[1:])] = 0.0
     """Probability that a message is lost: one number, or a list with one for each sending rank."""
     per_copy: Annotated[bool, only_with("inject.kind", *KINDS[1:])] = False
-    """Whether ``work_s`` is the time for one copy of a rank's share of the rows. A gradient over d copies, as in
-    ``goco``, then takes d times as long. Set it to compare methods, or numbers of copies."""
+    """Whether ``work_s`` is the time for one replica of a rank's share of the rows. A gradient over d replicas, as
+    in ``goco``, then takes d times as long. Set it to compare methods, or numbers of replicas."""
     freezes: tuple[tuple[int, ...], ...] = ()
     """Ranks that neither compute nor send nor answer for some rounds, with any ``kind``. With [[2, 10, 50], [0, 90]],
-    rank 2 is frozen from round 10 until the others have reached round 50, and rank 0 from round 90 until they have
-    ended. The weights do not assume it. A simulation needs ``--time``."""
+    rank 2 is unresponsive from round 10 until the others have reached round 50, and rank 0 from round 90 until they
+    have ended. The weights do not assume it. A simulation needs ``--time``."""
 
     @property
     def frozen_spans(self) -> list[tuple[int, int, float]]:

@@ -95,12 +95,13 @@ def _name(prepared: Preparation, encoding: Encoding | None, feature: int, value:
         return f"{('false', 'true')[value] if column.kind == 'boolean' else value} in column {column.name!r}"
     if feature < encoding.starts[0]:
         column = [one for one in encoding.numeric if one.has_gaps][feature - len(encoding.numeric)]
-        return f"{('any number', 'a gap')[value]} in column {column.name!r}"
+        return f"{('any number', 'a missing value')[value]} in column {column.name!r}"
     place = int(np.searchsorted(encoding.starts, feature, side="right")) - 1
     column, position = encoding.categorical[place], feature - encoding.starts[place]
     if column.n_hashes:
         return f"those of hash {position} in column {column.name!r}"
-    return f"{repr(column.words[position][:60]) if column.words[position] else 'a gap'} in column {column.name!r}"
+    word = repr(column.words[position][:60]) if column.words[position] else "a missing value"
+    return f"{word} in column {column.name!r}"
 
 
 def _with_usual_gaps(encoding: Encoding, is_lacking: NDArray[np.bool_]) -> Encoding:

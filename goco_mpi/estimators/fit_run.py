@@ -115,7 +115,7 @@ class FitRun(FitProgress):
                 return False
             notify(
                 f"the checksum of {source.name!r} cannot be repeated, as the goco that began the fit rounded the means "
-                "for gaps differently. Only the numbers of rows and features were compared."
+                "for missing values differently. Only the numbers of rows and features were compared."
             )
             return True
 

@@ -120,7 +120,7 @@ def _numbers(role: str, given: Any, n_rows: int) -> Array:
     try:
         values = np.asarray(given, np.float64)
     except TypeError, ValueError:
-        raise ArgumentError(f"{role} must be numbers without gaps, or the name of a column.") from None
+        raise ArgumentError(f"{role} must be numbers without missing values, or the name of a column.") from None
     if values.shape not in ((), (n_rows,)):
         raise ArgumentError(f"{role} must have one number for each of {n_rows} samples. Got shape {values.shape}.")
     is_valid = np.isfinite(values) & ((values >= 0.0) | (role == "offset"))

@@ -40,7 +40,7 @@ LONGEST_WAIT_S = 0.1
 """Time after which a waiting rank checks for silent ranks, and whether a notice is due."""
 MEMORY_FOR_RESERVE, MAX_RESERVE_BYTES = 1 / 16, 1 << 33
 """Part of a rank's memory for the reserve of `CatchingUp`. It only fills while another rank is far behind."""
-FROZEN = "They are frozen, or much slower than the others."
+FROZEN = "They are unresponsive, or much slower than the others."
 
 
 class SumDriver:

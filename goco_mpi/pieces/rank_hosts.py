@@ -67,7 +67,7 @@ def hosts_notice(
     named = " or ".join(names) if len(names) <= MAX_NAMED_HOSTS else f"{names[0]} or any of {len(names) - 1} others"
     sentences = [f"This job cannot spare the host {named}."]
     if needed & large:
-        sentences.append("Even with copies it needs a majority of its ranks. Give each host less than half of them.")
+        sentences.append("Even with replicas it needs a majority of its ranks. Give each host less than half of them.")
     if needed - large:
-        sentences.append(f"All copies of some of its data are on one host. {remedy}".strip())
+        sentences.append(f"All replicas of some of its data are on one host. {remedy}".strip())
     return " ".join(sentences)

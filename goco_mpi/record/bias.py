@@ -21,7 +21,7 @@ from goco_mpi.record.earlier_jobs import with_earlier_rows
 from goco_mpi.record.endings import ASKED_TO_STOP
 from goco_mpi.record.outcome import Outcome
 
-COPIES = "use goco or push_pull with copies of all shards and more rounds"
+COPIES = "use goco or push_pull with replicas of all shards and more rounds"
 WAIT = "set method.late_gradients = 'wait'"
 PERIODS_TO_JUDGE = 40
 """The links of a schedule are averaged as in a run of at least so many periods. Fewer would show only noise."""

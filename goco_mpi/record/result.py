@@ -23,7 +23,7 @@ STATUS = {
     "signal": (5, "A signal asked the run to stop."),
     "stop_file": (6, "The stop file asked the run to stop."),
     "scheduler": (7, "The scheduler is about to end the job."),
-    "lost_shard": (8, "Ranks failed that held the last copies of shards."),
+    "lost_shard": (8, "Ranks failed that held the last replicas of shards."),
     "disconnected": (9, "Ranks failed, and the others are no connected graph."),
     "tolerance": (10, "Converged: the gradient is 0 within method.tolerance, which a convex loss has at its optimum."),
     "no_progress": (11, "The loss no longer falls, but the gradient is not 0."),

@@ -86,8 +86,8 @@ def _failed_ranks_text(config: RunConfig, result: Mapping[str, Any]) -> str:
         resume += f" --set rounds={2 * config.rounds}, as the others have used up all rounds"
     if result["stopped_by"] == LOST_SHARD:
         return (
-            f"{failed}, and with them the last copies of {result.get('lost') or 'some shards'} were lost. {resume}, "
-            "or run again with a higher placement.replication, or without these data: "
+            f"{failed}, and with them the last replicas of {result.get('lost') or 'some shards'} were lost. "
+            f"{resume}, or run again with a higher placement.replication, or without these data: "
             "stop.on_lost_shard = 'continue'."
         )
     return (

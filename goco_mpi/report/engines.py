@@ -161,7 +161,8 @@ class Gossip(Engine):
             f"deviates from the mean by about {percent(deviation[facts.replication])}"
         )
         if facts.replication > 1:
-            text += f" with {facts.replication} copies of each shard. With one copy it would be {percent(deviation[1])}"
+            text += f" with {facts.replication} replicas of each shard. "
+            text += f"With one replica it would be {percent(deviation[1])}"
         text += "."
         if deviation[1] < SMALL_DEVIATION:
             text += " Replication can improve little there; later in a run the gradients may differ more."

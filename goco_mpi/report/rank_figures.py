@@ -218,7 +218,7 @@ def coverage(run: RunReport, name: str) -> str:
 
     def fill(axes: Axes) -> None:
         shards = np.arange(len(found))
-        axes.bar(shards, replication, color=INK, alpha=0.14, width=0.85, label="copies")
+        axes.bar(shards, replication, color=INK, alpha=0.14, width=0.85, label="replicas")
         axes.bar(shards, found, color=COLORS[0], width=0.85, label="finished per round")
         axes.set_xlabel("shard")
         axes.set_ylabel("ranks")

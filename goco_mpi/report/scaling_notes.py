@@ -42,8 +42,8 @@ def single_copies(runs: Sequence[StudyRun]) -> Iterator[str]:
     for method, own in copies.items():
         if 1 in own and (most := max(own.values())) > 1:
             yield (
-                f"{method} has one copy of each shard on one rank, and {most} on more ranks, where it computes all of "
-                "them. That can lower its efficiency. To compare equal work, begin the study with more ranks."
+                f"{method} has one replica of each shard on one rank, and {most} on more ranks, where it computes all "
+                "of them. That can lower its efficiency. To compare equal work, begin the study with more ranks."
             )
 
 

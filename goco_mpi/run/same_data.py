@@ -82,8 +82,9 @@ def checked(point: ResumePoint, layout: Layout, held: HeldRows) -> DataIdentity:
         )
     if held.readers.root:
         notify(
-            f"the checksum of {source!r} cannot be repeated, as the goco that began the run rounded the means for gaps "
-            "differently. Only the numbers of rows and parameters were compared, so make sure that no value has changed"
+            f"the checksum of {source!r} cannot be repeated, as the goco that began the run rounded the means for "
+            "missing values differently. Only the numbers of rows and parameters were compared, so make sure that no "
+            "value has changed"
         )
     return now
 

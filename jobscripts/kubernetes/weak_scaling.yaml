@@ -42,7 +42,7 @@ spec:
 
               out='' stopped='' run='' absent='' unfinished=''
               supervise() { # supervise COMMAND...: launch the run in $out, and return the exit code that its files show
-                  # $out.ended is written before an abort: the exit code, then RANK HOST of each frozen rank.
+                  # $out.ended is written before an abort: the exit code, then RANK HOST of each unresponsive rank.
                   if grep -qsvE '^[0-9]+( .*)?$' -- "$out.ended"; then
                       echo "goco: $out.ended was not written by goco, which needs that name. Move it away." >&2
                       return 2
@@ -54,7 +54,7 @@ spec:
                       unfinished=signal
                       return 3
                   fi
-                  [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
+                  [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was unresponsive." >&2; return 1; }
                   "$@" &
                   run=$!
                   [ -z "$stopped" ] || stop # the signal came before the process was known

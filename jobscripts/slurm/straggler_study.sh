@@ -104,7 +104,7 @@ has_result() { # whether this launch has written its final record
 
 out='' stopped='' run='' absent='' unfinished=''
 supervise() { # supervise COMMAND...: launch the run in $out, and return the exit code that its files show
-    # $out.ended is written before an abort: the exit code, then RANK HOST of each frozen rank.
+    # $out.ended is written before an abort: the exit code, then RANK HOST of each unresponsive rank.
     if grep -qsvE '^[0-9]+( .*)?$' -- "$out.ended"; then
         echo "goco: $out.ended was not written by goco, which needs that name. Move it away." >&2
         return 2
@@ -116,7 +116,7 @@ supervise() { # supervise COMMAND...: launch the run in $out, and return the exi
         unfinished=signal
         return 3
     fi
-    [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
+    [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was unresponsive." >&2; return 1; }
     "$@" &
     run=$!
     [ -z "$stopped" ] || stop # the signal came before the process was known
@@ -197,17 +197,17 @@ go_on() { # go_on CODE: a biased or slow method is a result, and the stop file e
 { train 4 runs/straggler_study/experiments/"$member".toml runs/straggler_study/runs/"$member"; go_on $?; } &&
     (exit "$skipped")
 code=$?
-# Keep the next jobs off the frozen nodes. Slurm changes only jobs that wait.
+# Keep the next jobs off the unresponsive nodes. Slurm changes only jobs that wait.
 if [ -n "$absent" ] && next=$(squeue -hr -j "$SLURM_ARRAY_JOB_ID" -t PD,CG -o %i | paste -sd,) && [ -n "$next" ]; then
-    frozen=$(sinfo -ahN -n "$SLURM_JOB_NODELIST" -o '%N %n' | while read -r node host; do
+    avoided=$(sinfo -ahN -n "$SLURM_JOB_NODELIST" -o '%N %n' | while read -r node host; do
         cut -d. -f1 <<<"$absent" | grep -qxF -e "${node%%.*}" -e "${host%%.*}" && echo "$node"
     done)
-    nodes=$(scontrol show hostnames "$(squeue -h -j "$SLURM_ARRAY_JOB_ID" -o %x | paste -sd,),$frozen" | sort -u)
+    nodes=$(scontrol show hostnames "$(squeue -h -j "$SLURM_ARRAY_JOB_ID" -o %x | paste -sd,),$avoided" | sort -u)
     others=$(sinfo -hN -p "$SLURM_JOB_PARTITION" -o %N | grep -cvxF -e "$nodes")
-    if [ -n "$frozen" ] && [ "$others" -ge "$SLURM_JOB_NUM_NODES" ]; then
+    if [ -n "$avoided" ] && [ "$others" -ge "$SLURM_JOB_NUM_NODES" ]; then
         scontrol update JobId="$next" ExcNodeList="$(paste -sd, <<<"$nodes")"
     else
-        echo "goco: the frozen nodes are not excluded: Slurm does not know their names, or has too few others." >&2
+        echo "goco: the unresponsive nodes are not excluded: Slurm lacks their names, or has too few others." >&2
     fi
 fi
 exit "$code"

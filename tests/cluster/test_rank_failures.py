@@ -231,7 +231,7 @@ def test_lbfgs_ends_when_all_copies_of_a_shard_are_lost(goco: Goco) -> None:
         "placement.replication=2",
     )
     assert ended.code == 1
-    assert "the last copies of shard" in ended.err
+    assert "the last replicas of shard" in ended.err
     assert ended.result["stopped_by"] == "lost_shard"
 
 
@@ -250,7 +250,7 @@ def test_the_run_stops_when_shards_are_lost(goco: Goco) -> None:
     *others, last = layout.placement.shards_of(1)
     assert ended.code == 1
     shards = f"{', '.join(map(str, others))} and {last}"
-    assert f"goco: Rank 1 failed, and with them the last copies of shards {shards} (" in ended.err
+    assert f"goco: Rank 1 failed, and with them the last replicas of shards {shards} (" in ended.err
     assert ended.result["stopped_by"] == "lost_shard"
     resumed = goco(4, {}, *settings, resume=True)
     assert_optimal(resumed)
@@ -260,7 +260,7 @@ def test_the_run_stops_when_shards_are_lost(goco: Goco) -> None:
 @pytest.mark.parametrize(
     ("failures", "replication", "said"),
     [
-        ({0: ["round", 30], 1: ["late end"]}, 1, "goco: Rank 0 failed, and with them the last copies"),
+        ({0: ["round", 30], 1: ["late end"]}, 1, "goco: Rank 0 failed, and with them the last replicas"),
         ({0: ["full disk"], 2: ["evaluation"]}, 2, "The disk is full."),
     ],
     ids=["lost shards", "an error of all ranks"],

@@ -136,7 +136,7 @@ def test_a_long_mark_takes_no_neighbouring_number():
 def test_a_list_of_marks_takes_no_class_unnoticed(goco):  # noqa: F811
     pd.DataFrame({"the age": [0, 30, 40, 50] * 9, "y": [0, 1, 2] * 12}).to_csv("t.csv", index=False)
     goco('init t.csv --set data.missing=["0"]')
-    assert "data.missing makes the target '0' a gap" in goco.said
+    assert "data.missing makes the target '0' a missing value" in goco.said
     Path("e.toml").write_text(text := goco('init t.csv --set data.missing={"*"=["0"]}'))
     assert tomllib.loads(text)["data"]["missing"] == {"*": ["0"]}
     assert "2 features, labels 0, 1, 2" in text
@@ -148,7 +148,7 @@ def test_a_list_of_marks_takes_no_class_unnoticed(goco):  # noqa: F811
 def test_na_is_a_category_by_type_or_by_key(capsys):
     cells = ["NA", "EU", ""]
     assert read(cells)[0].words == ("", "EU")
-    assert "'', 'NA', which are all read as gaps" in capsys.readouterr().err
+    assert "'', 'NA', which are all read as missing values" in capsys.readouterr().err
     assert read(cells, missing={"a": ()})[0].words == ("", "EU", "NA")
     frame = pd.DataFrame({"a": ["NA", "EU", None] * 3})
     model = LinearRegression().fit(frame, [1, 2, 3] * 3)

@@ -91,7 +91,7 @@ def test_copies_are_left_out_where_memory_is_small(
     result = train(plain({"data": {"source": source}, "model": {"kind": "least_squares"}}), comm=comm, verbose=True)
     assert result.success
     assert sum(row["rows"] for row in result.ranks) == copies * n_train
-    said = "goco: each shard is on one rank, as more copies do not fit into the memory of the nodes"
+    said = "goco: each shard is on one rank, as more replicas do not fit into the memory of the nodes"
     assert (said in capfd.readouterr().err) == (copies == 1 and comm.rank == 0)
 
 

@@ -344,7 +344,7 @@ def test_failed_ranks_are_recorded_separately(tmp_path):
 @pytest.mark.parametrize(
     ("stopped_by", "said"),
     [
-        ("lost_shard", "Ranks 0 and 2 failed, and with them the last copies of shard 4 (9 of 90 rows) were lost."),
+        ("lost_shard", "Ranks 0 and 2 failed, and with them the last replicas of shard 4 (9 of 90 rows) were lost."),
         ("disconnected", "Ranks 0 and 2 failed, and the remaining ranks are no connected graph"),
     ],
 )

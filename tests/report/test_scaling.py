@@ -243,7 +243,7 @@ def test_a_study_from_one_rank_names_the_second_copy(tmp_path: Path) -> None:
         for kind in ("goco", "dgd", "allreduce", "lbfgs"):
             write(tmp_path / str(n_ranks) / kind, n_ranks, 1.0, method={"kind": kind})
     (note,) = read_study([tmp_path], 0.01).notes
-    assert note.startswith("goco has one copy of each shard on one rank, and 2 on more")
+    assert note.startswith("goco has one replica of each shard on one rank, and 2 on more")
     assert not read_study([tmp_path / "2", tmp_path / "4"], 0.01).notes
 
 

@@ -123,7 +123,9 @@ def towns(rng, n, comma):
 
 def regions(rng, n, comma):
     words = np.where(rare(rng, n), "NA", rng.choice(["EU", "AS", ""], n)).tolist()
-    return Untidy(words, pa.array([word or None for word in words]), words, causes={"csv": "all read as gaps"})
+    return Untidy(
+        words, pa.array([word or None for word in words]), words, causes={"csv": "all read as missing values"}
+    )
 
 
 def rooms(rng, n, comma):

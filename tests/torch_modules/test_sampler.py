@@ -269,8 +269,8 @@ def test_a_host_with_all_replicas_of_a_shard_is_named() -> None:
         sampler.attach(0, len(hosts))
         return notice_of_hosts([sampler], hosts) or ""
 
-    assert "the host a or b. All copies" in notice("abbca", 2)
-    assert "the host a or b. Even with copies" in notice("ab", 2)
+    assert "the host a or b. All replicas" in notice("abbca", 2)
+    assert "the host a or b. Even with replicas" in notice("ab", 2)
     assert notice("abcabc", 2) == notice("aabbcc", 3) == notice("aabbcc", 1) == ""
 
 

@@ -41,7 +41,7 @@ def _notices(job: Job) -> list[str]:
     # qsub refuses an attribute that it does not know, and a running job cannot set this one.
     if job.nodes > 1 and not any("tolerate_node_failures" in line for line in job.directives):
         notices.append(
-            "PBS ends a job that loses a node. To go on without a frozen node, add "
+            "PBS ends a job that loses a node. To go on without an unresponsive node, add "
             "--directive='-W tolerate_node_failures=all' if man qsub lists this attribute."
         )
     return notices

@@ -122,17 +122,17 @@ def _exclude(job: Job) -> list[str]:
     """Return the code that excludes nodes. Only names that Slurm itself has printed reach scontrol."""
     whole = '"$SLURM_ARRAY_JOB_ID"' if job.is_array else '"$SLURM_JOB_ID"'
     return f"""\
-# Keep the next jobs off the frozen nodes. Slurm changes only jobs that wait.
+# Keep the next jobs off the unresponsive nodes. Slurm changes only jobs that wait.
 if [ -n "$absent" ] && next=$(squeue -hr -j {whole} -t PD,CG -o %i | paste -sd,) && [ -n "$next" ]; then
-    frozen=$(sinfo -ahN -n "$SLURM_JOB_NODELIST" -o '%N %n' | while read -r node host; do
+    avoided=$(sinfo -ahN -n "$SLURM_JOB_NODELIST" -o '%N %n' | while read -r node host; do
         cut -d. -f1 <<<"$absent" | grep -qxF -e "${{node%%.*}}" -e "${{host%%.*}}" && echo "$node"
     done)
-    nodes=$(scontrol show hostnames "$(squeue -h -j {whole} -o %x | paste -sd,),$frozen" | sort -u)
+    nodes=$(scontrol show hostnames "$(squeue -h -j {whole} -o %x | paste -sd,),$avoided" | sort -u)
     others=$(sinfo -hN -p "$SLURM_JOB_PARTITION" -o %N | grep -cvxF -e "$nodes")
-    if [ -n "$frozen" ] && [ "$others" -ge "$SLURM_JOB_NUM_NODES" ]; then
+    if [ -n "$avoided" ] && [ "$others" -ge "$SLURM_JOB_NUM_NODES" ]; then
         scontrol update JobId="$next" ExcNodeList="$(paste -sd, <<<"$nodes")"
     else
-        echo "goco: the frozen nodes are not excluded: Slurm does not know their names, or has too few others." >&2
+        echo "goco: the unresponsive nodes are not excluded: Slurm lacks their names, or has too few others." >&2
     fi
 fi""".splitlines()
 

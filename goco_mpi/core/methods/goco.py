@@ -85,14 +85,14 @@ class GocoOptions(GossipOptions, frozen=True):
     """Source of the completion rates: the table [inject] (``stated``), or observation over all rounds (``counted``) or
     recent ones (``recent``), or only of whether a rank still sends messages (``live``). Default:
     ``live`` with late_gradients = "reuse", and ``recent`` without. It is ``stated`` if [inject] makes ranks late,
-    unless ``goco`` or ``qg_momentum`` has copies, and some ranks lose more real or simulated seconds than others."""
+    unless ``goco`` or ``qg_momentum`` has replicas, and some ranks lose more real or simulated seconds than others."""
     momentum: Annotated[Number, msgspec.Meta(ge=0.0, lt=1.0)] = 0.0
     """Part of a rank's last move that its next step repeats. 0.7 speeds up classifiers that need many rounds, and
     slows down the others. It is our addition to the paper's method."""
     age_grows: bool | None = None
     """Use a neighbour's parameters for a tenth of the rounds so far, and at least for 5. It has no effect with a
-    schedule, without ``use_older``, or with another ``max_age`` than 30. Default: for a built-in method with copies and
-    observed rates, if neither ``max_age`` nor ``inject.message_loss`` is given."""
+    schedule, without ``use_older``, or with another ``max_age`` than 30. Default: for a built-in method with replicas
+    and observed rates, if neither ``max_age`` nor ``inject.message_loss`` is given."""
 
 
 def age_grows(options: MethodOptions) -> bool:

@@ -135,6 +135,6 @@ class GossipOptions(DeadlineOptions, frozen=True):
     messages."""
     max_age: Annotated[Rounds, msgspec.Meta(ge=0, le=2**31), only_with("method.late_messages", "use_older")] = 30
     """Rounds after which a neighbour's parameters are no longer used. ``age_grows`` may replace the default. For a
-    model of your own, the default of ``goco`` with copies is 2."""
+    model of your own, the default of ``goco`` with replicas is 2."""
     mixing_matrix: MixingMatrix = "metropolis"
     """Weights of the neighbours: ``metropolis``, or ``lazy_metropolis`` with half of these."""

@@ -131,7 +131,9 @@ def fail(error: SilenceError) -> NoReturn:
 
 def making_communicator(limit_s: Callable[[], float]) -> AbstractContextManager[None]:
     """Guard a short call of MPI that blocks, in which a rank may freeze."""
-    return watchdog(lambda: limit_s() + SPARE_S, "a rank froze while MPI made a communicator.", EXCLUSION_CODE)
+    return watchdog(
+        lambda: limit_s() + SPARE_S, "a rank became unresponsive while MPI made a communicator.", EXCLUSION_CODE
+    )
 
 
 def _announce_alarm(seconds: float) -> None:

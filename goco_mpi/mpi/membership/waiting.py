@@ -190,7 +190,7 @@ class RankWait:
             _print(f"{this} reaches no majority of the ranks, and may be cut off. It waits until they end the job.")
         else:
             duration = _duration(limit, self._presence.limit_s(self._phase))
-            _print(f"{self._fact(ranks, notice_s)}, and may be frozen or busy. The others wait {duration}")
+            _print(f"{self._fact(ranks, notice_s)}, and may be unresponsive or busy. The others wait {duration}")
 
     def _fact(self, ranks: Mapping[int, Standing], seconds: float) -> str:
         """Return the hosts of some ranks with their states."""

@@ -50,11 +50,11 @@ def _computing(facts: RunFacts, text: str) -> Finding:
         text += f" {_slow_ranks(facts)}"
         if facts.waiting < MIN_WAITING:
             text += " The other ranks hardly waited."
-    if facts.replication > 1 and facts.engine.computes_all_replicas:
-        text += f" Each shard has {facts.replication} copies, which means {facts.replication} times the gradient work."
+    if (n_replicas := facts.replication) > 1 and facts.engine.computes_all_replicas:
+        text += f" Each shard has {n_replicas} replicas, which means {n_replicas} times the gradient work."
         if not facts.slow and not facts.late_fraction > MIN_LATE_FRACTION:
-            one_copy = "`placement.replication = 1`, as hardly any gradient was late"
-            tries = (facts.with_plan(one_copy, "; `goco plan RUN` compares the two"), *tries)
+            one_replica = "`placement.replication = 1`, as hardly any gradient was late"
+            tries = (facts.with_plan(one_replica, "; `goco plan RUN` compares the two"), *tries)
     return Finding("computing", "Computing limited the run", text, tries)
 
 

@@ -228,7 +228,7 @@ def _summary(out: Path, member: Member) -> str:
     if record is None:
         return _warning(_stored(out, member)) or "no complete run: run the sweep again"
     result = record.run["result"]
-    gap = "" if result["suboptimality"] is None else f", suboptimality {result['suboptimality']:.3g}"
+    gap = "" if result["suboptimality"] is None else f", remaining error {result['suboptimality']:.3g}"
     score = f", {record.score_text}" if record.has_own_model and record.score_text else ""
     facts = f"loss {result['loss']:.6g}{gap}{score}"
     return _failure(record) or ". ".join(filter(None, [facts, _warning(record)]))
