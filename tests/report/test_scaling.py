@@ -243,7 +243,7 @@ def test_a_study_from_one_rank_names_the_second_copy(tmp_path: Path) -> None:
         for kind in ("goco", "dgd", "allreduce", "lbfgs"):
             write(tmp_path / str(n_ranks) / kind, n_ranks, 1.0, method={"kind": kind})
     (note,) = read_study([tmp_path], 0.01).notes
-    assert note.startswith("goco has one copy of each shard on one rank, and 2 on more")
+    assert note.startswith("goco has one replica of each shard on one rank, and 2 on more")
     assert not read_study([tmp_path / "2", tmp_path / "4"], 0.01).notes
 
 
@@ -260,7 +260,7 @@ def test_weak_scaling_has_linear_axes_and_no_empty_column(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     panels: list[Any] = []
-    monkeypatch.setattr("goco_mpi.report.scaling_figure.save", lambda figure, path: panels.extend(figure.axes))
+    monkeypatch.setattr("goco_mpi.report.scaling_output.save", lambda figure, path: panels.extend(figure.axes))
     for n_ranks in (2, 4):
         write(tmp_path / str(n_ranks), n_ranks, 2.0, n_samples=1000 * n_ranks)
     assert main(["report", str(tmp_path), "--scaling", "--figure", str(tmp_path / "a.png")]) == 0
