@@ -26,6 +26,8 @@ from goco_mpi.record.result_table import has_nearly_converged
 from goco_mpi.record.run_directory import RunRecord, read_run, read_tables
 from goco_mpi.record.slow_ranks import mean_gradient_s
 from goco_mpi.report import activity, message_ages
+from goco_mpi.report.activity import SLOW_GRADIENT_RATIO, Activity
+from goco_mpi.report.curves import follows_missing_rows, measure, progress_of
 from goco_mpi.report.engines import Engine, Part, engine_of
 from goco_mpi.report.findings import RunFacts
 
