@@ -421,7 +421,7 @@ def test_every_method_runs_with_its_defaults(kind):
     config = parse_config({"method": {"kind": kind}, "placement": placement, "inject": {"kind": "slow"}})
     layout = lay_out(config, 4)
     assert isinstance(layout.method, method_class(kind))
-    has_copies = layout.method.coded or layout.method.has_standby_holders
+    has_copies = layout.method.coded or kind in ("lbfgs", "goco_exact")
     assert layout.placement.replication.tolist() == [2 if has_copies else 1] * (4 if kind == "goco_exact" else 16)
     assert layout.stragglers.paired_links == (config.method.late_messages == "pairwise")
 

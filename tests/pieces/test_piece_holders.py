@@ -54,7 +54,7 @@ def on_nodes(n_ranks: int, per_node: int, kind: str = "lbfgs", **placement: int)
 )
 def test_a_failed_node_loses_nothing_and_loads_are_even(n_ranks: int, per_node: int, copies: int, kind: str) -> None:
     layout = on_nodes(n_ranks, per_node, kind=kind, replication=copies)
-    holders = layout.piece_holders if layout.grid is None else layout.grid.holders
+    holders = layout.method.grid.holders if hasattr(layout.method, "grid") else layout.piece_holders
     for first in range(0, n_ranks, per_node):
         assert holders.lost(set(range(first, first + per_node))) == []
     assert set(layout.placement.replication) == {copies}

@@ -77,7 +77,7 @@ def test_sums_spare_each_small_host_and_name_the_others():
 def test_exact_goco_spares_each_small_host():
     for hosts in layouts(20):
         layout = layout_on(hosts, "goco_exact")
-        check(hosts, needed_hosts(hosts, hops_survive, layout.grid), layout.hosts_notice(hosts))
+        check(hosts, needed_hosts(hosts, hops_survive, layout.method.grid), layout.hosts_notice(hosts))
 
 
 def test_a_placement_that_ignores_the_hosts_names_them(monkeypatch):

@@ -12,7 +12,6 @@ from sklearn.datasets import dump_svmlight_file, load_breast_cancer, load_diabet
 from benchmarks.stalls import time_to
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.exact_goco import hessian
-from goco_mpi.core.methods import Gradient
 from goco_mpi.core.mixing import Received
 from goco_mpi.errors import InputError
 from goco_mpi.simulate.planning.candidates import Planner
@@ -98,16 +97,16 @@ def test_repeated_and_reordered_messages_change_no_table():
     for context in contexts[1:]:
         state = method.start(np.zeros(31), context)
         for round_ in range(4):
-            task = method.task(state, [round_ % 2])  # both ranks compute share 1
-            list(task.blocks())
+            turn = method.next_turn(state, [round_ % 2])  # both ranks compute share 1
+            list(turn.blocks())
             messages.append(np.empty(method.message_size_in(context)))
-            method.send(state, Gradient(state.params, state.params, task=task), 0.0, round_, messages[-1])
-            method.receive(state, messages[-1], [], None, 0.0)
+            method.send(state, turn, round_, messages[-1])
+            method.receive(state, [])
     tables = set()
     for seed in range(5):
         state = method.start(np.zeros(31), contexts[0])
         for place in np.random.default_rng(seed).permutation(2 * len(messages)) % len(messages):
-            method.receive(state, None, [Received(messages[place], 0)], None, 0.0)
+            method.receive(state, [Received(messages[place], 0)])
         tables.add(tuple(state.tables[0][share].gradient.tobytes() for share in range(3)))
     assert len(tables) == 1
 

@@ -7,7 +7,6 @@ from sklearn.linear_model import LogisticRegression, TweedieRegressor
 
 from goco_mpi.core.exact_goco.held_shares import HeldShares
 from goco_mpi.core.exact_goco.model import Point
-from goco_mpi.core.methods import Gradient
 from goco_mpi.core.mixing import Received
 from goco_mpi.linear.objectives import Tweedie
 from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment
@@ -89,10 +88,10 @@ class TwoHolders:
         state, message = self.states[rank], np.empty(self.size)
         state.point = Point(np.append(np.zeros(6), intercept)[:, None], np.zeros(7))
         state.round, state.progress.has_point = round_, True
-        turn = self.method.task(state, state.shares.places_of(0))
+        turn = self.method.next_turn(state, state.shares.places_of(0))
         list(turn.blocks())
-        self.method.send(state, Gradient(state.params, state.params, task=turn), 0.0, round_ + 1, message)
-        self.method.receive(self.states[1 - rank], None, [Received(message, 0)], None, 0.0)
+        self.method.send(state, turn, round_ + 1, message)
+        self.method.receive(self.states[1 - rank], [Received(message, 0)])
         return np.concatenate(turn.expansion.outputs)
 
 
@@ -141,9 +140,9 @@ def test_an_old_model_is_renewed_while_others_keep_changing():
     method, context = simulation.method, simulation.contexts[0]
     state, message = method.start(simulation.start, context), np.empty(method.message_size_in(context))
     for round_ in range(21):
-        task = method.task(state, state.shares.places_of(int(round_ in (1, 3, 5))))
-        list(task.blocks())
-        method.send(state, Gradient(state.params, state.params, task=task), 0.0, round_, message)
-        method.receive(state, message, [Received(None, 0)], simulation.mixings[0], 0.0)
-        assert round_ != 19 or method.task(state) is None
-    assert method.task(state).share == 1
+        turn = method.next_turn(state, state.shares.places_of(int(round_ in (1, 3, 5))))
+        list(turn.blocks())
+        method.send(state, turn, round_, message)
+        method.receive(state, [Received(None, 0)])
+        assert round_ != 19 or method.next_turn(state) is None
+    assert method.next_turn(state).share == 1

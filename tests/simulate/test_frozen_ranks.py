@@ -63,7 +63,7 @@ def test_push_pull_weighs_all_shards_equally_and_none_more():
     simulation, working = Simulation(plain_config(tables), 4), (0, 2, 3)
     method, contexts, layout = simulation.method, simulation.contexts, simulation.layout
     states = {rank: method.start(simulation.start, contexts[rank]) for rank in working}
-    sent = {rank: np.empty(method.message_size_in(contexts[rank])) for rank in working}
+    sent = {rank: np.empty(simulation.layout.message_size(contexts[rank])) for rank in working}
     for round_ in range(40):
         for rank, state in states.items():
             method.send(state, None, 0.1, round_, sent[rank])

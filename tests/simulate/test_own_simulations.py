@@ -17,7 +17,7 @@ from goco_mpi.config.scaling import scaled
 from goco_mpi.data.own_model.own_problem import OwnProblem
 from goco_mpi.errors import InputError
 from goco_mpi.run.gossip.driver import TimedGradientWork
-from goco_mpi.run.gossip.gossip_engine import _pause_s
+from goco_mpi.run.gossip.gossip_engine import healthy_pause_s
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 from goco_mpi.simulate.sweeps.sweep_file import read_sweep
@@ -179,5 +179,5 @@ def test_injected_slowness_keeps_the_allowance_for_pauses(tmp_path, kind, share_
     own_models.write(tmp_path)
     session = SimpleNamespace(share_cores=share_cores, ranks_on_node=1, size=3)
     keys = f"inject.kind={kind}", "inject.probability=0.2", "inject.delay_s=0.1", "inject.work_s=0.01"
-    calm, injected = (_pause_s(session, lay_out(experiment(tmp_path, *own), 3)) for own in ((), keys))
+    calm, injected = (healthy_pause_s(session, experiment(tmp_path, *own)) for own in ((), keys))
     assert injected == calm > 0.0

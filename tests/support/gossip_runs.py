@@ -111,7 +111,7 @@ class Rank(Method, Observer):
         self.neighbors = sorted({(number - 1) % n_ranks, (number + 1) % n_ranks} - {number})
         self.transport = Channels(run.network, self.neighbors)
         options = GossipOptions(
-            message_deadline(math.inf if run.is_synchronous else None, is_patient=False),
+            message_deadline(math.inf if run.is_synchronous else None),
             stop_within=n_ranks // 2 if run.is_synchronous else None,
             restarts=run.restarts,
         )

@@ -23,7 +23,7 @@ import math
 import pickle
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, override
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -268,8 +268,8 @@ class PartialMean:
             else:
                 self._early[version].append(message)
 
-    @override
     def room_for(self, message: Message) -> Vector | None:
+        """Return the place into which the vector of a message can be received; None if it needs a new one."""
         return self._sum.room_for(message) if self._sum is not None and self._sum.version == message.round else None
 
     def ranks_failed(self, ranks: Iterable[int]) -> None:

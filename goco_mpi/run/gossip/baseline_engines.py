@@ -24,7 +24,7 @@ from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.run.engine import Engine
 from goco_mpi.run.gossip.driver import Transport
 from goco_mpi.run.gossip.gossip_connection import open_transport
-from goco_mpi.run.gossip.gossip_engine import GossipEngine
+from goco_mpi.run.gossip.gossip_engine import GossipEngine, healthy_pause_s
 from goco_mpi.run.gossip.loss_measures import curvature_of_mean
 
 
@@ -48,7 +48,9 @@ class MasterEngine(_SynchronousEngine):
             transport.neighbors,
             message_size,
             is_enough=_all if layout.code is None or options.late_gradients == "wait" else layout.code.decodable,
-            answer_deadline=Deadline(options.gradient_deadline_s, factor, least_s=self._pause_s()),
+            answer_deadline=Deadline(
+                options.gradient_deadline_s, factor, least_s=healthy_pause_s(self.session, self.config)
+            ),
             loss_values=losses,
             clock=time.perf_counter,
         )

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, cast, override
 from goco_mpi.config.families import family_of
 from goco_mpi.config.layout import Layout, batch, ends_in_two_sums, gossip_tolerance
 from goco_mpi.config.learning_rates import needs_curvature, staged, step_schedule
+from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.exchange.grace import Unevenness
 from goco_mpi.core.exchange.vector_exchange import VectorExchange
 from goco_mpi.core.latest_values import LatestValues
@@ -157,13 +158,15 @@ class GossipEngine(Engine):
             mixing=layout.mixing(session.rank),
             gradients=TimedGradientWork(session.rank, context.local, layout.stragglers, late, batch(config)),
             step_size=staged(config, self.step_size),
-            deadline=Deadline(self._gradient_deadline_s(), GRADIENT_DEADLINE, least_s=self._pause_s()),
+            deadline=Deadline(
+                self._gradient_deadline_s(), GRADIENT_DEADLINE, least_s=healthy_pause_s(session, self.config)
+            ),
         )
         return RankRounds(worker, state, exchange, config.rounds, observers, time.perf_counter)
 
     def _open_exchange(self, message_size: int) -> tuple[VectorExchange, Transport]:
         session = self.session
-        uneven = Unevenness(self.loads, self._pause_s(), not session.share_cores)
+        uneven = Unevenness(self.loads, healthy_pause_s(session, self.config), not session.share_cores)
         return connect_gossip(session, self.layout, self.problem.graph, message_size, uneven, self._losses())
 
     def _losses(self) -> LatestValues | None:
@@ -172,16 +175,6 @@ class GossipEngine(Engine):
 
     def _gradient_deadline_s(self) -> float | None:
         return self.config.method.gradient_deadline_s
-
-    def _pause_s(self) -> float:
-        """Return the time for which a healthy rank may not run; 0 if ``[inject]`` states the times and the rates.
-
-        A model of the user always has that time. Its ranks are silent in a gradient, and would stay out of step.
-        """
-        session, inject = self.session, self.config.inject
-        if inject.kind in ("slow", "delays") and inject.makes_late and not self.config.model.is_own:
-            return 0.0
-        return TIME_SLICES_S if session.share_cores or session.ranks_on_node == session.size else INTERRUPT_S
 
     # --- the rounds ---
 
@@ -282,6 +275,17 @@ class GossipEngine(Engine):
         return Pace(
             session.rank, session.host, medians, size, rank.n_finished, is_cut=is_cut, shares_cores=session.share_cores
         )
+
+
+def healthy_pause_s(session: Session, config: RunConfig) -> float:
+    """Return the time for which a healthy rank may not run; 0 if ``[inject]`` states the times and the rates.
+
+    A model of the user always has that time. Its ranks are silent in a gradient, and would stay out of step.
+    """
+    inject = config.inject
+    if inject.kind in ("slow", "delays") and inject.makes_late and not config.model.is_own:
+        return 0.0
+    return TIME_SLICES_S if session.share_cores or session.ranks_on_node == session.size else INTERRUPT_S
 
 
 def _with_bias(layout: Layout, outcome: Outcome, ends: Sequence[RankEnd], given: Sequence[Given | None]) -> Outcome:
