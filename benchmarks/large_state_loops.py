@@ -85,7 +85,7 @@ def _train(session: Session, task: Task, pause_s: float, period: int, seed: int,
     dataset, comm = TensorDataset(task.inputs[N_HELD_OUT:], task.labels[N_HELD_OUT:]), session.comm
     session.barrier()
     begin = time.perf_counter()
-    sampler = Sampler(dataset, shards="random", seed=seed, comm=comm.plain)
+    sampler = Sampler(dataset, seed=seed, comm=comm.plain)
     parallel = DataParallel(module, optimizer, sampler, wait=wait, comm=comm.plain)
     for _ in sampler.epochs(1):
         for number, (inputs, labels) in enumerate(DataLoader(dataset, task.batch_size, sampler=sampler), 1):

@@ -47,7 +47,7 @@ def run_loop(tables: dict[str, Any], out: str) -> dict[str, Any]:
     (images, labels), order = train.tensors, train.tensors[1].argsort(stable=True)
     optimizer = torch.optim.SGD(module.parameters(), method["learning_rate"], method["momentum"])
     rate = StagedSchedule(lambda _: method["learning_rate"], **{name: method[name] for name in fashion.SCHEDULE})
-    sampler = goco.Sampler(range(len(order)), seed=tables["seed"])
+    sampler = goco.Sampler(range(len(order)), seed=tables["seed"], shards="in_order")
     parallel = goco.DataParallel(module, optimizer, sampler)
     notes: dict[str, Any] = {"rounds_began": time.perf_counter(), "steps": {}}
     saved = {}

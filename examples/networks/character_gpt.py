@@ -55,7 +55,7 @@ alphabet = sorted(set(text))
 windows = torch.tensor([alphabet.index(character) for character in text]).unfold(0, LENGTH + 1, LENGTH)
 n_test = len(windows) // 20
 dataset = TensorDataset(windows[:-n_test])
-loader = DataLoader(dataset, batch_size=16, sampler=goco.Sampler(dataset, shards="random"))
+loader = DataLoader(dataset, batch_size=16, sampler=goco.Sampler(dataset))
 model = GPT(len(alphabet))
 optimizer = torch.optim.AdamW(model.parameters(), lr=0.004)
 n_steps = int(options.epochs * len(loader))
@@ -64,7 +64,7 @@ parallel = goco.DataParallel(model, optimizer, scheduler, loader.sampler)
 
 begin = time.perf_counter()
 batches = (batch for _ in range(math.ceil(options.epochs)) for (batch,) in loader)
-for batch in itertools.islice(batches, n_steps):
+for batch in itertools.takewhile(lambda _: scheduler.last_epoch < n_steps, batches):
     optimizer.zero_grad()
     loss(model, batch).backward()
     nn.utils.clip_grad_norm_(model.parameters(), 1.0)

@@ -39,7 +39,7 @@ def images(name: str) -> torch.Tensor:
 
 torch.manual_seed(0)
 dataset = TensorDataset(images("train-images-idx3"), read("train-labels-idx1").long())
-loader = DataLoader(dataset, batch_size=64, sampler=goco.Sampler(dataset, shards="random"))
+loader = DataLoader(dataset, batch_size=64, sampler=goco.Sampler(dataset))
 model = nn.Sequential(
     *(nn.Conv2d(1, 16, 3, padding=1), nn.BatchNorm2d(16), nn.ReLU(), nn.MaxPool2d(2)),
     *(nn.Conv2d(16, 32, 3, padding=1), nn.BatchNorm2d(32), nn.ReLU(), nn.MaxPool2d(2)),
@@ -50,7 +50,7 @@ scheduler = torch.optim.lr_scheduler.LinearLR(optimizer, 1.0, 0.02, total_iters=
 parallel = goco.DataParallel(model, optimizer, scheduler, loader.sampler)
 
 begin = time.perf_counter()
-for _ in range(options.epochs):
+for _ in loader.sampler.epochs(options.epochs):
     for inputs, labels in loader:
         optimizer.zero_grad()
         nn.functional.cross_entropy(model(inputs), labels).backward()

@@ -36,6 +36,9 @@ class DataParallel:
     with the parameters of rank 0, and have the same ones after each step. A late rank first receives the state of the
     others. The ranks of a node share its cores: each uses as many threads as there are cores per rank.
 
+    With a `Sampler`, a schedule that the loop steps after each batch advances by the samples of all ranks. So it ends
+    with the last epoch, whatever the number of steps is.
+
     Parameters
     ----------
     module : torch.nn.Module
@@ -46,7 +49,7 @@ class DataParallel:
     wait : bool
         Let every step wait for all ranks, so that the loop may have collectives of its own.
     bfloat16 : bool
-        Send gradients as bfloat16 numbers, which are half as long as float32 ones. Modules in bfloat16 always do.
+        Send gradients as bfloat16 numbers, which are half as long as float32 ones. Gradients of that type always are.
     out : path, optional
         Directory for a record of the run, for ``goco report``. During the run ``goco watch`` can follow it.
     force : bool
@@ -61,8 +64,8 @@ class DataParallel:
     Raises
     ------
     InputError
-        If the module has no trainable parameters, has a ``SyncBatchNorm`` or differs between ranks, or if a follower
-        has no ``state_dict``.
+        If the module has no trainable parameters, has a ``SyncBatchNorm`` or differs between ranks, if a follower
+        has no ``state_dict``, or if the dataset of a `Sampler` differs between ranks.
     """
 
     def __init__(
@@ -94,10 +97,10 @@ class DataParallel:
             if self.size > 1 and not (wait and torch.distributed.is_available() and torch.distributed.is_initialized()):
                 self._hooks = _refuse_synchronized_layers(module)
             for sampler in samplers:
-                sampler.attach(self.rank, self.size)
+                sampler.attach(self.rank, self.size, self._session.hosts)
 
         self._session.on_all_ranks(prepare)
-        for notice in compare_samplers(self._session, samplers, module):
+        for notice in compare_samplers(self._session, samplers):
             if self._is_root:
                 say(notice)
         if not wait:
@@ -105,7 +108,7 @@ class DataParallel:
         followers = tuple(SamplerProgress(one) if isinstance(one, Sampler) else one for one in followers)
         state = TrainingState(module, optimizer, followers)
         copy_from_root(self._session, state)
-        halves = bfloat16 or all(one.dtype == torch.bfloat16 for one in module.parameters() if one.requires_grad)
+        halves = bfloat16 or all(one.grad_dtype == torch.bfloat16 for one in module.parameters() if one.requires_grad)
         self._means = PartialMeans(self._session, StateParts(state), halves, out, force)
         self._steps = ParallelSteps(self._session, module, state, samplers, self._means)
         self._steps.waits = wait

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
+import torch
 
 from goco_mpi.errors import InputError
 from goco_mpi.torch import tensor_bytes
@@ -43,7 +44,7 @@ def copy_from_root(session: Session, state: TrainingState) -> None:
     InputError
         On all ranks, if their parameters have different shapes or types.
     """
-    own = [f"{tuple(one.shape)} of {one.dtype}" for one in state.trained.parameters]
+    own = list(map(_description, state.trained.parameters))
     first = session.from_root(lambda: own)
 
     def compare() -> None:
@@ -57,6 +58,11 @@ def copy_from_root(session: Session, state: TrainingState) -> None:
 
     session.on_all_ranks(compare)
     make_equal(session, state, (session.root,), with_followers=False)
+
+
+def _description(parameter: torch.Tensor) -> str:
+    gradients = "" if parameter.grad_dtype == parameter.dtype else f" with grad_dtype {parameter.grad_dtype}"
+    return f"{tuple(parameter.shape)} of {parameter.dtype}{gradients}"
 
 
 def make_equal(

@@ -45,9 +45,15 @@ def _stream(device: torch.device) -> torch.cuda.Stream:
     return _streams[device]
 
 
+def gradient_type(parameter: torch.Tensor) -> torch.dtype:
+    """Return the type of a parameter's gradient; that of the parameter if any type is allowed."""
+    return parameter.grad_dtype or parameter.dtype
+
+
 def number_type(parameters: Sequence[torch.Tensor]) -> torch.dtype:
     """Return the type in which the gradients of these parameters are added up."""
-    return torch.float64 if any(one.dtype in (torch.float64, torch.complex128) for one in parameters) else torch.float32
+    is_double = any(gradient_type(one) in (torch.float64, torch.complex128) for one in parameters)
+    return torch.float64 if is_double else torch.float32
 
 
 def _real(tensor: torch.Tensor) -> torch.Tensor:
@@ -205,7 +211,7 @@ class GradientCopies:
         for parameter, values in self._places.items():
             if parameter not in self._in_place:
                 if not is_dense(parameter.grad):
-                    parameter.grad = torch.empty_like(parameter)
+                    parameter.grad = torch.empty_like(parameter, dtype=gradient_type(parameter))
                 gradient = _real(parameter.grad)
                 gradient.copy_(values.view(gradient.shape))
         self.forget()

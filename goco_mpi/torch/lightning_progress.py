@@ -3,6 +3,8 @@
 import math
 from typing import Any
 
+from goco_mpi.torch.schedule_pace import LoopPlace
+
 
 def finished_epochs(checkpoint: dict[str, Any], n_batches: float | None) -> int | None:
     """Return the number of epochs before a checkpoint, if it is from the end of one with so many batches."""
@@ -23,6 +25,7 @@ class LightningProgress:
 
     def __init__(self, trainer: Any) -> None:
         self._trainer, self._fit, self._epoch = trainer, trainer.fit_loop, trainer.fit_loop.epoch_loop
+        self._n_batches_before: int | None = None
 
     def rescale(self, n_batches_before: float) -> None:
         """Keep the finished part of a resumed epoch that now has another number of batches, as on other ranks.
@@ -39,6 +42,34 @@ class LightningProgress:
             shift = max(int(n_done * n_batches // n_batches_before) // n_parts - 1, 1) * n_parts - n_done
             for name in ("ready", "started", "processed", "completed"):
                 setattr(batches.current, name, getattr(batches.current, name) + shift)
+
+    def begin_batch(self) -> None:
+        """Note where the training has continued, if this is its first batch."""
+        if self._n_batches_before is None and math.isfinite(self._trainer.num_training_batches):
+            self._n_batches_before = self._n_batches - 1
+
+    @property
+    def _n_batches(self) -> int:
+        """Number of batches so far, if all epochs had the present length."""
+        n_before = self._trainer.current_epoch * self._trainer.num_training_batches
+        return int(n_before + self._epoch.batch_progress.current.ready)
+
+    def loop_place(self) -> LoopPlace | None:
+        """Return the progress that schedules follow, in batches of all ranks; None if the trainer counts steps."""
+        trainer = self._trainer
+        if self._n_batches_before is None or trainer.max_steps != -1:
+            return None
+        n_before = max(trainer.current_epoch * trainer.num_training_batches, self._n_batches_before)
+        return LoopPlace(
+            n_samples=self._n_batches,
+            n_samples_before=n_before,
+            epoch_samples=trainer.num_training_batches,
+            epoch_batches=trainer.num_training_batches,
+            n_epochs=trainer.max_epochs if trainer.max_epochs > 0 else None,
+            n_passes=trainer.current_epoch,
+            n_batches=self._n_batches - n_before,
+            n_backwards=self._n_batches,
+        )
 
     @property
     def loaders(self) -> list[Any]:

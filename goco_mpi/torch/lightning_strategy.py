@@ -30,6 +30,8 @@ SAMPLERS_KEY = "goco_mpi_samplers"
 """Key of the samplers' states in a checkpoint."""
 BATCHES_KEY = "goco_mpi_batches"
 """Key of the number of batches of an epoch."""
+RESIZED_KEY = "goco_mpi_resized"
+"""Key of whether that number has changed since the start of the training."""
 TASKS_PER_NODE = "SLURM_NTASKS_PER_NODE"
 """Lightning refuses a Slurm job without this variable. Its value is not used, as the ranks come from MPI."""
 REDUCTIONS = {"sum": torch.sum, "mean": torch.sum, "avg": torch.sum, "max": torch.amax, "min": torch.amin}
@@ -70,6 +72,7 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
         self._saved_samplers: list[dict[str, Any]] = []
         self._saved_batches: float | None = None
         self._saved_epochs: int | None = None
+        self._is_resized = False
         self._draws_of_ranks: list[Any] = []
         self._divides_data: bool | None = None
         self._divided_stages: set[str] = set()
@@ -132,7 +135,7 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
             sampler.ends_epochs = False  # Lightning does not validate after an epoch that ends early
             if self._saved_samplers:
                 sampler.load_state_dict(sampler.for_own_data(self._saved_samplers.pop(0), self._saved_epochs))
-            sampler.attach(self.global_rank, self.world_size)
+            sampler.attach(self.global_rank, self.world_size, self._gather("the hosts", self.node_rank) or ())
         elif self._divides_data and self.world_size > 1 and divided_loader.can_divide(dataloader):
             if not divided_loader.has_default_sampler(dataloader):
                 seed = int(os.environ.get("PL_GLOBAL_SEED", 0))  # of seed_everything
@@ -156,7 +159,7 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
     def save_checkpoint(self, checkpoint: dict[str, Any], *arguments: Any, **options: Any) -> None:
         """Save a checkpoint with the states of the samplers."""
         states = [sampler.state_dict() for sampler in self._samplers]
-        own = {SAMPLERS_KEY: states, BATCHES_KEY: self._trainer.num_training_batches if states else None}
+        own = {SAMPLERS_KEY: states, BATCHES_KEY: self._trainer.num_training_batches, RESIZED_KEY: self._is_resized}
         super().save_checkpoint({**checkpoint, **own}, *arguments, **options)
 
     def load_checkpoint(self, *arguments: Any, **options: Any) -> Any:
@@ -164,6 +167,7 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
         checkpoint = super().load_checkpoint(*arguments, **options)
         self._saved_samplers, self._saved_batches = list(checkpoint.get(SAMPLERS_KEY, [])), checkpoint.get(BATCHES_KEY)
         self._saved_epochs = finished_epochs(checkpoint, self._saved_batches)
+        self._is_resized = checkpoint.get(RESIZED_KEY, False)
         return checkpoint
 
     # --- training ---
@@ -186,6 +190,9 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
             self.lightning_module, *self.optimizers, *followers, self._progress, self._clocks, **self._options
         )
         self._steps = self._parallel._steps
+        self._is_resized |= self._saved_batches not in (None, self._trainer.num_training_batches)
+        if self._is_resized:  # otherwise each epoch has the steps for which the schedules were planned
+            self._steps.schedules.place = self._progress.loop_place
         if not self.lightning_module.automatic_optimization:
             self._steps.wait_from_now("the module uses manual optimization")
         self._steps.say_waiting("Lightning needs all ranks there", "validations, checkpoints and ends of epochs")
@@ -194,6 +201,7 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
         """Decide whether the step of this batch waits for all ranks."""
         if self._progress.validates_between_steps:
             self._steps.wait_from_now("val_check_interval is no multiple of accumulate_grad_batches")
+        self._progress.begin_batch()
         self._clocks.begin_batch(self._progress.is_step)
         for sampler in self._samplers if self._progress.is_last_batch else []:
             sampler.drop_prefetched()
@@ -233,7 +241,7 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
             self._steps.abandon()
             self._clocks.release()
         self._parallel, self._saved_samplers, self._divided_stages = None, [], set()
-        self._saved_batches = None
+        self._saved_batches, self._is_resized = None, False
         super().teardown()
 
     # --- collectives ---

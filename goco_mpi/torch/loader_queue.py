@@ -3,10 +3,21 @@
 import inspect
 import weakref
 from collections import Counter, deque
+from collections.abc import Iterator
+from types import FrameType
 from typing import Any
 
 MAX_DEPTH = 12
 """Number of calls between a loader and its sampler that are searched."""
+
+
+def callers() -> Iterator[FrameType]:
+    """Yield the nearest calling functions."""
+    frame = inspect.currentframe()
+    for _ in range(MAX_DEPTH):
+        if frame is None or (frame := frame.f_back) is None:
+            return
+        yield frame
 
 
 class LoaderQueue:
@@ -19,16 +30,12 @@ class LoaderQueue:
     def __init__(self) -> None:
         self._loader: weakref.ref[Any] | None = None
         self._drawn: deque[tuple[int, int, int]] = deque()
-        frame = inspect.currentframe()
-        for _ in range(MAX_DEPTH):
-            if frame is None:
-                break
+        for frame in callers():
             if frame.f_code.co_name == "_try_put_index":
                 loader = frame.f_locals.get("self")
                 if hasattr(loader, "_send_idx") and hasattr(loader, "_num_yielded"):
                     self._loader = weakref.ref(loader)  # its workers end when the loop drops it
                 break
-            frame = frame.f_back
 
     def __getstate__(self) -> dict[str, Any]:
         return {"_loader": None, "_drawn": deque()}

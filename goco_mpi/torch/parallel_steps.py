@@ -20,6 +20,8 @@ from goco_mpi.torch.module_buffers import ChangedBuffers, take_buffers
 from goco_mpi.torch.module_gradients import ModuleGradients
 from goco_mpi.torch.running_statistics import RunningStatistics
 from goco_mpi.torch.sampler import Sampler
+from goco_mpi.torch.schedule_hooks import ScheduleHooks
+from goco_mpi.torch.schedule_pace import LoopPlace
 from goco_mpi.torch.trained_parameters import parameters_of
 from goco_mpi.torch.training_state import TrainingState
 
@@ -39,6 +41,7 @@ class ParallelSteps:
     ----------
     means : PartialMeans
     logged : LoggedMeans
+    schedules : ScheduleHooks
     averages : bool
         Whether the next backward pass is averaged.
     waits : bool
@@ -65,7 +68,8 @@ class ParallelSteps:
         self._protocol, self._trained = means.protocol, state.trained
         self._gradients = ModuleGradients(module, self._trained)
         self._pattern = loop_pattern.LoopPattern(self._trained, state.followers)
-        state.followers += [self._gradients, self._pattern]
+        self.schedules = ScheduleHooks(self._trained.optimizers, self._loop_place)
+        state.followers += [self._gradients, self._pattern, self.schedules]
         self._best = [one for one in state.followers if isinstance(one, BestModel)]
         for best in self._best:
             forget_given(best)
@@ -96,6 +100,12 @@ class ParallelSteps:
             one.siblings.append(sibling)
             one.means.siblings.append(sibling.means)
 
+    def _loop_place(self) -> LoopPlace | None:
+        """Return the progress that schedules follow. A loop that trains on several samplers has no single epoch."""
+        samplers = {sampler for steps in (self, *self.siblings) for sampler in steps._samplers}
+        places = [place for sampler in samplers if (place := sampler.loop_place()) is not None]
+        return places[0] if len(places) == 1 else None
+
     def _once(self, topic: str, action: Callable[[], None]) -> None:
         if topic not in self._said:
             self._said.add(topic)
@@ -106,7 +116,7 @@ class ParallelSteps:
     def backward_begins(self) -> None:
         """Drop what is left of a pass that has failed."""
         for sampler in self._samplers:
-            sampler.use_drawn()
+            sampler.backward_begins()
         self._protocol.withdraw()
         self._gradients.copies.forget()
         self._choose_waiting()
@@ -217,6 +227,7 @@ class ParallelSteps:
             buffers=tensor_bytes.dumps(buffers) if buffers else b"",
             values=self.logged.values(),
             samples=[sampler.take_report() for sampler in self._samplers],
+            progress=[sampler.take_progress() for sampler in self._samplers],
             best=[note_of(one) for one in self._best],
         )
 
@@ -244,6 +255,9 @@ class ParallelSteps:
         for number, sampler in enumerate(self._samplers):
             for rank in self._protocol.counted:
                 sampler.count(rank, notes[rank].samples[number])
+            sampler.progress.count(
+                int(sampler.seen.sum()), [one.progress[number] for one in (current or active).values()]
+            )
         for number, best in enumerate(self._best):
             read_notes(best, {rank: note.best[number] for rank, note in notes.items()}, current, self._session.rank)
         for rank, note in current.items():
@@ -286,7 +300,7 @@ class ParallelSteps:
     def _stop(self) -> None:
         """End the steps, as another rank has finished. The final state is fixed before the loop can change it."""
         for steps in (self, *self.siblings):
-            steps.is_stopped = True
+            steps.is_stopped = steps.schedules.is_stopped = True
         if self.means.finished:
             self._settle(has_ended_loop=False)
 
@@ -325,6 +339,7 @@ class ParallelSteps:
     def abandon(self) -> None:
         """Make no more steps, without waiting for other ranks."""
         self._hooks.remove()
+        self.schedules.remove()
         self.is_stopped = True
 
     def finish(self) -> None:

@@ -2,7 +2,8 @@
 
 import base64
 import functools
-from collections.abc import Mapping, Sequence
+import itertools
+from collections.abc import Hashable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -12,6 +13,22 @@ from goco_mpi.torch.shard_order import ShardOrder
 
 Place = Sequence[int]
 """A shard, a pass over it, the samples that one rank has used in that pass, and those that it has only prefetched."""
+
+
+def ring_of(hosts: Sequence[Hashable]) -> list[int]:
+    """Return the ranks in an order in which neighbours have different hosts, unless one host has most of the ranks.
+
+    Examples
+    --------
+    >>> ring_of("aabbcc"), ring_of("abbc"), ring_of("aaa")
+    ([0, 2, 4, 1, 3, 5], [1, 0, 2, 3], [0, 1, 2])
+    """
+    on_hosts: dict[Hashable, list[int]] = {}
+    for rank, host in enumerate(hosts):
+        on_hosts.setdefault(host, []).append(rank)
+    groups = sorted(on_hosts.values(), key=len, reverse=True)
+    ranks, n_turns = list(itertools.chain(*groups)), len(groups[0])
+    return [rank for turn in range(n_turns) for rank in ranks[turn::n_turns]]
 
 
 class SampleDivision:
@@ -25,6 +42,8 @@ class SampleDivision:
     size, n_ranks, replicas, seed : int
     is_random : bool
         Whether the samples are numbered in a random order. `index_of` gives their index in the dataset.
+    ring : sequence of int, optional
+        An order of the ranks. Each holds its own shard and those of the next ones. Default: by their numbers.
 
     Attributes
     ----------
@@ -35,9 +54,12 @@ class SampleDivision:
     """
 
     _is_random = False  # in pickles of earlier releases
+    _ring: tuple[int, ...] = ()
 
-    def __init__(self, size: int, n_ranks: int, replicas: int, seed: int, is_random: bool = False) -> None:
-        self._is_random = is_random
+    def __init__(
+        self, size: int, n_ranks: int, replicas: int, seed: int, is_random: bool = False, ring: Sequence[int] = ()
+    ) -> None:
+        self._is_random, self._ring = is_random, () if list(ring) == sorted(ring) else tuple(ring)
         self._size, self._n_ranks, self._n_holders, self._seed = size, n_ranks, min(replicas, n_ranks), seed
         self.places: dict[int, list[Place]] = {}
         self.skipped: tuple[int, NDArray[np.bool_]] | None = None
@@ -66,7 +88,11 @@ class SampleDivision:
 
     def holders_of(self, shard: int) -> list[int]:
         """Return the ranks that draw from a shard."""
-        return [(shard - holder) % self._n_ranks for holder in range(self._n_holders)]
+        return [self._neighbour(shard, -holder) for holder in range(self._n_holders)]
+
+    def _neighbour(self, rank: int, distance: int) -> int:
+        ring = self._ring or range(self._n_ranks)
+        return ring[(ring.index(rank) + distance) % self._n_ranks]
 
     def orders(self, rank: int, seen: NDArray[np.float64]) -> dict[int, ShardOrder]:
         """Return the orders in which a rank continues its shards, after ``seen`` samples of each have been used.
@@ -75,7 +101,7 @@ class SampleDivision:
         """
         found = {}
         for holder in range(self._n_holders):
-            shard = (rank + holder) % self._n_ranks
+            shard = self._neighbour(rank, holder)
             n_passes, n_in_pass = divmod(int(seen[shard]), int(self.lengths[shard]))
             place = n_passes, n_in_pass // self._n_holders
             if rank in self.places:
@@ -98,6 +124,8 @@ class SampleDivision:
         state: dict[str, Any] = {"layout": self._layout, "places": places, "ranks": sorted(self.places)}
         if self._is_random:
             state["random"] = True
+        if self._ring:
+            state["ring"] = list(self._ring)
         if self.skipped is not None and (seen // self.lengths).min() <= self.skipped[0]:
             state["skipped"] = [self.skipped[0], base64.b64encode(np.packbits(self.skipped[1]).tobytes()).decode()]
         return state
@@ -109,14 +137,14 @@ class SampleDivision:
             if len(seen) == self._n_ranks and not self._is_random:
                 return seen.copy()
         size, n_ranks, n_holders, seed = state["layout"]
-        before = SampleDivision(size, n_ranks, n_holders, seed, state.get("random", False))
+        before = SampleDivision(size, n_ranks, n_holders, seed, state.get("random", False), state.get("ring", ()))
         before.places = {rank: [] for rank in state["ranks"]}
         for rank, *place in state["places"]:
             before.places[rank].append([*place, 0])
         if "skipped" in state:
             bits = np.frombuffer(base64.b64decode(state["skipped"][1]), np.uint8)
             before.skipped = state["skipped"][0], np.unpackbits(bits, count=self._size).astype(bool)
-        if (before._layout, before._is_random) == (self._layout, self._is_random):
+        if (before._layout, before._is_random, before._ring) == (self._layout, self._is_random, self._ring):
             self.places, self.skipped = before.places, before.skipped
             return seen.copy()
         n_passes, n_in_pass = divmod(int(seen.sum()), self._size)

@@ -1,7 +1,7 @@
 """Draw the samples of each rank, so that all samples are seen equally often although ranks have different speeds."""
 
 import copy
-from collections.abc import Iterator, Sequence, Sized
+from collections.abc import Hashable, Iterator, Sequence, Sized
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -13,9 +13,11 @@ from goco_mpi.data.tasks import notify
 from goco_mpi.errors import InputError, check_one_of, check_range
 from goco_mpi.mpi import launcher
 from goco_mpi.pieces.rank_hosts import hosts_notice
-from goco_mpi.torch.dataset_check import DatasetCheck
+from goco_mpi.torch.dataset_check import DatasetCheck, are_alike
+from goco_mpi.torch.epoch_progress import EpochProgress, PassBatches, ProgressReport
 from goco_mpi.torch.loader_queue import LoaderQueue
-from goco_mpi.torch.sample_division import Place, SampleDivision
+from goco_mpi.torch.sample_division import Place, SampleDivision, ring_of
+from goco_mpi.torch.schedule_pace import LoopPlace
 from goco_mpi.torch.shard_order import ShardOrder
 
 if TYPE_CHECKING:
@@ -45,6 +47,7 @@ class _Pass:
     is_open: bool = True
     is_complete: bool = False
     queue: LoaderQueue = field(default_factory=LoaderQueue)
+    batches: PassBatches = field(default_factory=PassBatches)
 
 
 class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may have no types here
@@ -65,8 +68,9 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
     comm : MPI.Intracomm, optional
         That of `DataParallel`, so that the length is right from the start. Default: all ranks of the job.
     shards : {'random', 'in_order'}, optional
-        ``random`` draws each shard from all samples, so that sorted data give mixed batches. Every rank then needs the
-        whole dataset, and the same seed. With ``in_order``, the default, a shard has successive samples.
+        ``random`` draws each shard from all samples, and puts its replicas on different hosts. Every rank needs the
+        same dataset and the same seed. With ``in_order`` a shard has successive samples, and a rank only reads its own
+        shard and the next ones. Default: ``random``, but a loaded state keeps its shards.
 
     Attributes
     ----------
@@ -74,12 +78,15 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         Number of samples of each shard that have counted so far.
     ends_epochs : bool
         If False, the sampler continues until the loop ends the epoch, as Lightning does after ``len(loader)`` batches.
+    progress : EpochProgress
     has_run_out : bool
         Whether `epochs` has yielded its last epoch.
     """
 
     _is_between_epochs = False
     _shards: str | None = None
+    _ring: Sequence[int] = ()
+    _n_epochs: int | None = None
 
     def __init__(
         self,
@@ -106,14 +113,17 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         self.__dict__.update(state)
+        if "progress" not in state:  # a pickle of 0.6.0 or earlier
+            self._shards = self._shards or "in_order"
+            self.progress = EpochProgress(self._size, len(self.seen), int(self.seen.sum()))
         if "_division" not in state:  # a pickle of an earlier release
             self._saved = {"seen": state["seen"].tolist(), "epochs": self._n_finished if "_n_ended" in state else 0}
             self._data, self._stated_length = DatasetCheck(None, self._size), None
             self.ends_epochs = state.get("ends_epochs", True)
             self._place(state.get("_rank", 0), len(self.seen), is_attached=False)
 
-    def attach(self, rank: int, n_ranks: int) -> None:
-        """Set the rank, and the number of ranks. `DataParallel` does that.
+    def attach(self, rank: int, n_ranks: int, hosts: Sequence[Hashable] = ()) -> None:
+        """Set the rank, the number of ranks, and the host of each. `DataParallel` does that.
 
         Raises
         ------
@@ -123,6 +133,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         if self._size < n_ranks:
             raise InputError(f"dataset must have at least one sample for each of {n_ranks} ranks. Got {self._size}.")
         if (self._is_attached, self._rank, self._n_ranks) != (True, rank, n_ranks):
+            self._ring = ring_of(hosts) if hosts else ()
             self._place(rank, n_ranks, is_attached=True)
 
     def detach(self) -> None:
@@ -141,13 +152,25 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
 
     def _continue_from_saved(self) -> None:
         """Continue a run, which may have had another number of ranks."""
-        self._division = SampleDivision(self._size, self._n_ranks, self._replicas, self._seed, self._shards == "random")
+        ring = self._ring if self._is_random else ()  # a rank with shards in order may lack the files of other ones
+        self._division = SampleDivision(self._size, self._n_ranks, self._replicas, self._seed, self._is_random, ring)
         self.seen = self._division.resume(np.array(self._saved["seen"], dtype=np.float64), self._saved.get("division"))
         self._n_ended = self._saved.get("epochs", 0)
         self._has_prefetched, self._is_between_epochs = False, "epochs" in self._saved
         self._next_epoch = self._n_plain_passes = self._n_finished
         self._epoch = max(self._next_epoch - 1, 0)
         self._orders = self._division.orders(self._rank, self.seen)
+        n_samples = self._n_finished * self._size if self._is_between_epochs else int(self.seen.sum())
+        self.progress = EpochProgress(self._size, self._n_ranks, n_samples)
+
+    @property
+    def _is_random(self) -> bool:
+        """Whether the shards are random. A state that only counts whole epochs has no shards of its own."""
+        if self._shards is not None:
+            return self._shards == "random"
+        if "division" in self._saved:
+            return bool(self._saved["division"].get("random", False))
+        return len(self._saved["seen"]) == 1 and not self._saved["seen"][0] % self._size
 
     @property
     def _n_finished(self) -> int:
@@ -173,7 +196,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         Use it instead of ``range(n_epochs)``. A late rank then skips the epochs that the others have finished without
         it, and a run that continues from a checkpoint begins with the right epoch.
         """
-        self.has_run_out = False
+        self.has_run_out, self._n_epochs = False, n_epochs
         while not self._is_over and (epoch := self._n_finished) < n_epochs:
             self._epoch = self._next_epoch = self._n_ended = epoch  # the program may have left the last epoch early
             self._drop_unused()
@@ -237,9 +260,11 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
                 sample = self._orders[shard].draw(self._n_seen(shard))
                 self._pending[shard] += 1
                 this.n_ahead += 1
+                this.batches.n_drawn += 1
                 this.queue.add(shard, self._orders[shard].n_passes)
                 yield self._division.index_of(sample)
             this.is_complete = this.is_open
+            this.batches.ended_epoch = this.epoch if this.is_complete else None
             self._is_between_epochs |= this.is_used and this.is_complete
         finally:
             this.is_open = False
@@ -257,8 +282,30 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         if (last := self._drawing) is not None and not (last.is_open or last.is_used):
             self._pending, self._orders, self._drawing = last.pending_before, last.orders_before, last.outer
 
+    def backward_begins(self) -> None:
+        """Note a ``backward()``. `DataParallel` does that."""
+        self.use_drawn()
+        if self._training is not None:
+            self.progress.use(self._training.batches, self._training.queue.waiting().total())
+
+    @property
+    def _counts_epochs(self) -> bool:
+        """Whether the program can have planned its schedules by epochs."""
+        return self._stated_length is not None or self._n_epochs is not None
+
+    def take_progress(self) -> ProgressReport | None:
+        """Return the place of this rank in its epoch. `DataParallel` sends that to all."""
+        return self.progress.take_report(self._epoch, self._counts_epochs)
+
+    def loop_place(self) -> LoopPlace | None:
+        """Return the progress that schedules follow; None if the loop counts steps, or ends the epochs itself."""
+        is_broken_off = self._training is not None and not (self._training.is_open or self._training.is_complete)
+        if is_broken_off or not self.ends_epochs:
+            return None
+        return self.progress.place(self._epoch, self._n_epochs, self._counts_epochs)
+
     def use_drawn(self) -> None:
-        """Note that a ``backward()`` uses the samples that were drawn last. `DataParallel` does that."""
+        """Note that a ``backward()`` uses the samples that were drawn last."""
         outer = None if self._drawing is None else self._drawing.outer
         if outer is not None and (outer.is_open or (outer.is_used and self._is_in_epochs)):
             self._drop_unused()  # a pass inside of the epoch
@@ -375,7 +422,8 @@ class SamplerProgress:
     def state_dict(self) -> dict[str, Any]:
         """Return the samples that have counted, and the present epoch."""
         sampler = self._sampler
-        counts = {"seen": sampler.seen.tolist(), "places": sampler._division.places}
+        counts: dict[str, Any] = {"seen": sampler.seen.tolist(), "places": sampler._division.places}
+        counts |= {"used": sampler.progress.n_samples, "counts_epochs": sampler.progress.counts_epochs}
         return {**counts, "epoch": sampler._epoch, "ended": sampler._n_ended}
 
     def is_ahead_of(self, state: dict[str, Any]) -> bool:
@@ -387,29 +435,28 @@ class SamplerProgress:
         sampler = self._sampler
         sampler.seen, sampler._n_ended = np.array(state["seen"]), max(state["ended"], sampler._n_ended)
         sampler._division.places = dict(state["places"])
+        sampler.progress.n_samples, sampler.progress.counts_epochs = state["used"], state["counts_epochs"]
         sampler._continue_in(max(state["epoch"], sampler._epoch))
 
 
-def compare_samplers(session: "Session", samplers: Sequence[Sampler], module: torch.nn.Module) -> list[str]:
+def compare_samplers(session: "Session", samplers: Sequence[Sampler]) -> list[str]:
     """Compare the datasets of attached samplers between the ranks; return notices for the user. Collective.
 
     Raises
     ------
     InputError
-        If the ranks draw other random shards. Some samples would then be in none.
+        If ranks with random shards have different seeds or datasets. Some samples would then be in none.
     """
     notices = []
-    has_batch_norm = any(isinstance(layer, torch.nn.modules.batchnorm._BatchNorm) for layer in module.modules())
-    if has_batch_norm and any(one._shards is None and one._replicas < one._n_ranks for one in samplers):
-        notices.append(
-            "each rank draws from successive samples, so BatchNorm learns less if the dataset is sorted. Pass "
-            'shards="random" to the Sampler, or shards="in_order" to keep that.'
-        )
     for sampler in samplers:
-        own = (sampler._seed, sampler._size) if sampler._shards == "random" else None
-        if len(set(session.comm.allgather(own))) > 1:
-            raise InputError('Sampler(shards="random") needs the same seed and the same dataset on all ranks.')
-        sampler._data.keep_common(session.comm.allgather(sampler._data.state()))
+        seeds, datasets = zip(
+            *session.comm.allgather((sampler._seed if sampler._is_random else None, sampler._data.state())), strict=True
+        )
+        if len(set(seeds)) > 1:
+            raise InputError("Sampler needs the same seed and the same shards on all ranks. Do not add the rank to it.")
+        if sampler._is_random:
+            _require_same(datasets)
+        sampler._data.keep_common(datasets)
         if sampler._stated_length not in (None, sampler._length):
             notices.append(
                 f"len(sampler) was {sampler._stated_length} before DataParallel(...), and is {sampler._length} now. A "
@@ -418,11 +465,25 @@ def compare_samplers(session: "Session", samplers: Sequence[Sampler], module: to
     return notices
 
 
+def _require_same(datasets: Sequence[dict[str, Any]]) -> None:
+    for rank, dataset in enumerate(datasets):
+        if not are_alike(datasets[0], dataset):
+            sizes = datasets[0].get("size"), dataset.get("size")
+            found = f"{sizes[1]} samples, and rank 0 has {sizes[0]}"
+            if sizes[0] == sizes[1]:
+                found = "other values than rank 0, or another order of its samples"
+            raise InputError(
+                f"dataset must be the same on all ranks, as the Sampler divides it. Rank {rank} has {found}. "
+                "Create, shuffle and split the dataset with a fixed seed. If a rank only has the samples of its own "
+                'shards, pass shards="in_order". If each rank has a dataset of its own, leave the Sampler out.'
+            )
+
+
 def notice_of_hosts(samplers: Sequence[Sampler], hosts: Sequence[str]) -> str | None:
     """Return a notice if a loop with these attached samplers cannot spare one of several hosts."""
     ranks = range(len(hosts))
     holders = (one._division.holders_of(shard) for one in samplers if one._replicas > 1 for shard in ranks)
-    remedy = "Start the ranks on the hosts in turn, or give the Sampler more replicas than a host has ranks."
+    remedy = 'Pass shards="random" to the Sampler, or start the ranks on the hosts in turn.'
     return hosts_notice(hosts, holders, ranks, remedy)
 
 

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from goco_mpi.torch.best_model import BestNote
 from goco_mpi.torch.common_settings import Settings
+from goco_mpi.torch.epoch_progress import ProgressReport
 from goco_mpi.torch.loop_pattern import Turn
 from goco_mpi.torch.sampler import SamplerReport
 
@@ -30,6 +31,7 @@ class StepNote(NamedTuple):
     values : list of float
         Numbers for `DataParallel.mean`.
     samples : list of SamplerReport
+    progress : list of ProgressReport or None
         One for each sampler.
     best : list of BestNote
         One for each `BestModel`.
@@ -44,6 +46,7 @@ class StepNote(NamedTuple):
     buffers: bytes
     values: list[float]
     samples: list[SamplerReport]
+    progress: list[ProgressReport | None]
     best: list[BestNote]
 
 

@@ -14,6 +14,7 @@ from goco_mpi.errors import RunError
 from goco_mpi.torch import tensor_bytes
 from goco_mpi.torch.module_buffers import take_buffers
 from goco_mpi.torch.sampler import SamplerProgress
+from goco_mpi.torch.schedule_hooks import ScheduleHooks
 from goco_mpi.torch.tensor_bytes import Digest
 from goco_mpi.torch.trained_parameters import TrainedParameters, parameters_of
 
@@ -144,6 +145,8 @@ class TrainingState:
 
 def _lead(follower: Any, state: Any) -> int:
     """Return how many more steps a schedule has made than that of another rank; 0 for other followers."""
+    if isinstance(follower, ScheduleHooks):
+        return -1 if follower.is_behind(state) else 0
     is_schedule = isinstance(follower, torch.optim.lr_scheduler.LRScheduler) and "last_epoch" in state
     return int(follower.last_epoch - state["last_epoch"]) if is_schedule else 0
 

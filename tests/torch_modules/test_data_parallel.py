@@ -399,3 +399,22 @@ def test_each_epoch_has_one_leader_while_rank_0_is_away(session: Session, monkey
     parallel.finish()
     assert sorted(session.comm.allreduce(led if session.rank else [])) == [0, 1, 2]
     assert parallel.is_leader == (session.rank == 0)
+
+
+@pytest.mark.usefixtures("no_rank_is_late")
+@pytest.mark.mpi(min_size=2)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("dtype", "grad_dtype"), [(torch.bfloat16, torch.float32), (torch.float32, torch.float64)])
+def test_gradients_have_the_type_and_precision_of_grad_dtype(session: Session, dtype: Any, grad_dtype: Any) -> None:
+    module = torch.nn.ParameterList(torch.ones(2, dtype=dtype) for _ in range(3))
+    for parameter in module:
+        parameter.grad_dtype = grad_dtype
+    parallel = DataParallel(module, torch.optim.SGD(module.parameters(), 0.1), comm=session.comm.plain)
+    small = torch.finfo(dtype).eps / 8  # which the type of the parameters loses beside 1
+    with parallel.no_sync():
+        module[0].sum().backward()
+    (small * module[0].sum() + (module[1].sum() if session.rank == 0 else 0.0)).backward()
+    parallel.finish()
+    for parameter, expected in zip(module, [1.0 + small, 1.0 / session.size], strict=False):
+        torch.testing.assert_close(parameter.grad, torch.full((2,), expected, dtype=grad_dtype), rtol=small / 4, atol=0)
+    assert module[2].grad is None

@@ -299,3 +299,45 @@ def test_an_epoch_ends_with_the_shortest_stream(fit, session, monkeypatch):
 
     module, _ = fit(loader=Stream, max_epochs=2)
     assert [step for step, _ in module.validated] == [4, 8]
+
+
+@pytest.mark.medium
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("batch", [2, 1, 4], ids=["same", "longer loader", "shorter loader"])
+def test_one_cycle_ends_after_an_absence_and_two_resumes(session, tmp_path, monkeypatch, batch):
+    lightning, torch = pytest.importorskip("lightning"), pytest.importorskip("torch")
+    from goco_mpi.torch import Sampler
+    from goco_mpi.torch.lightning_strategy import LightningStrategy
+
+    monkeypatch.setattr("goco_mpi.partial_means.rules.step_times.FLOOR_S", 0.3)
+    directory, rows, released = session.comm.bcast(tmp_path), range(2 * N_BATCHES * session.size), []
+
+    class Module(lightning.LightningModule):
+        def __init__(self):
+            super().__init__()
+            self.layer = torch.nn.Linear(1, 1)
+
+        def training_step(self, _, number):
+            if (self.current_epoch, session.rank, number) == (0, 2, 2):
+                session.comm.recv(source=1)
+            if session.rank == 1 and number >= 8 and not released:
+                released.append(session.comm.send(None, 2))
+            return self.layer(torch.ones(1)).sum()
+
+        def configure_optimizers(self):
+            optimizer = torch.optim.SGD(self.parameters(), 0.1)
+            schedule = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.1, self.trainer.estimated_stepping_batches)
+            return [optimizer], [{"scheduler": schedule, "interval": "step"}]
+
+    for epoch, size in enumerate([2, batch, batch]):
+        saved = lightning.pytorch.callbacks.ModelCheckpoint(directory / str(batch), "{epoch}", save_top_k=-1)
+        quiet = {"logger": False, "enable_progress_bar": False, "enable_model_summary": False}
+        stop = lightning.pytorch.callbacks.LambdaCallback(
+            on_train_epoch_end=lambda trainer, _: setattr(trainer, "should_stop", True)
+        )
+        trainer = lightning.Trainer(
+            strategy=LightningStrategy(), max_epochs=3, accumulate_grad_batches=2, callbacks=[saved, stop], **quiet
+        )
+        resume = directory / str(batch) / f"epoch={epoch - 1}.ckpt" if epoch else None
+        trainer.fit(Module(), torch.utils.data.DataLoader(rows, size, sampler=Sampler(rows)), ckpt_path=resume)
+        assert trainer.lr_scheduler_configs[0].scheduler.last_epoch == (epoch + 1) * N_BATCHES // 2

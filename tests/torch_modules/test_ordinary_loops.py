@@ -208,7 +208,7 @@ def test_the_length_follows_the_communicator_or_gets_a_notice(session, capsys):
 
 def test_ranks_with_rows_of_their_own_can_resume(session):
     rows = torch.randn(50, 4, generator=torch.Generator().manual_seed(session.rank))
-    sampler = Sampler(rows)
+    sampler = Sampler(rows, shards="in_order")
     DataParallel(*linear(), sampler, comm=session.comm.plain).finish()
     saved = session.comm.bcast(sampler.state_dict())
     Sampler(rows).load_state_dict(saved)
@@ -301,17 +301,16 @@ def test_synchronized_batch_norm_is_allowed_while_frozen(session):
     parallel.finish()
 
 
-def test_batch_norm_gets_a_notice_unless_the_shards_are_named(session, capsys):
-    model = torch.nn.BatchNorm1d(2)
-    for shards in None, "random", "in_order":
-        sampler = Sampler(range(60), shards=shards)
-        DataParallel(model, torch.optim.SGD(model.parameters()), sampler, comm=session.comm.plain).finish()
-        assert printed(session, capsys).count("BatchNorm learns less") == (shards is None)
+def test_ranks_with_different_datasets_are_refused(session):
+    rows = torch.randn(60, 4, generator=torch.Generator().manual_seed(int(session.rank == 2)))  # as without a seed
+    for dataset, found in (rows, "other values"), (range(60 + (session.rank == 2)), "61 samples, and rank 0 has 60"):
+        with pytest.raises(InputError, match=f"Rank 2 has {found}.* with a fixed seed"):
+            DataParallel(*linear(), Sampler(dataset), comm=session.comm.plain)
 
 
 def test_random_shards_of_other_seeds_are_refused(session):
     with pytest.raises(InputError, match="the same seed"):
-        DataParallel(*linear(), Sampler(range(60), seed=session.rank, shards="random"), comm=session.comm.plain)
+        DataParallel(*linear(), Sampler(range(60), seed=session.rank), comm=session.comm.plain)
 
 
 def test_a_late_rank_receives_what_an_optimizer_keeps_by_name(session, monkeypatch, capsys):

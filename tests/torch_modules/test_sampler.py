@@ -38,7 +38,7 @@ def draw(samplers: list[Sampler], speeds: list[int], batch: int, n_epochs: int) 
 
 
 def samplers_of(n_ranks: int, size: int = 800, replicas: int = 2) -> list[Sampler]:
-    samplers = [Sampler(range(size), replicas) for _ in range(n_ranks)]
+    samplers = [Sampler(range(size), replicas, shards="in_order") for _ in range(n_ranks)]
     for rank, one in enumerate(samplers):
         one.attach(rank, n_ranks)
     return samplers
@@ -114,12 +114,12 @@ def test_other_numbers_of_ranks_do_not_repeat_an_epoch(n_ranks: int, n_finished:
     assert next(sampler.epochs(5)) == n_finished
 
 
-def train(state, size, speeds, batch, n_steps=None, n_epochs=1, **options):
+def train(state, size, speeds, batch, n_steps=None, n_epochs=1, hosts="", **options):
     """Continue on as many ranks as there are speeds; return the batches in their order, and a state through JSON."""
     samplers, batches, step = [Sampler(range(size), **options) for _ in speeds], [], 0
     for rank, one in enumerate(samplers):
         one.load_state_dict(state or {"seen": [0]})
-        one.attach(rank, len(speeds))
+        one.attach(rank, len(speeds), hosts)
 
     def batches_of(sampler):
         for _ in sampler.epochs(n_epochs):
@@ -175,7 +175,7 @@ def test_stored_states_with_a_division_still_continue():
 
 
 def test_counts_of_earlier_releases_continue_on_other_ranks():
-    first, state = train(None, 1200, [1] * 3, 10, 20)
+    first, state = train(None, 1200, [1] * 3, 10, 20, shards="in_order")
     rest, _ = train({"seen": state["seen"]}, 1200, [1] * 2, 10)
     assert set(itertools.chain(*first, *rest)) == set(range(1200))
 
@@ -265,8 +265,8 @@ def test_a_prefetched_epoch_ends_without_the_slow_rank():
 
 def test_a_host_with_all_replicas_of_a_shard_is_named() -> None:
     def notice(hosts: str, replicas: int) -> str:
-        sampler = Sampler(range(60), replicas)
-        sampler.attach(0, len(hosts))
+        sampler = Sampler(range(60), replicas, shards="in_order")
+        sampler.attach(0, len(hosts), hosts)
         return notice_of_hosts([sampler], hosts) or ""
 
     assert "the host a or b. All copies" in notice("abbca", 2)
@@ -275,7 +275,7 @@ def test_a_host_with_all_replicas_of_a_shard_is_named() -> None:
 
 
 def test_random_shards_mix_sorted_and_periodic_samples():
-    batches, _ = train(None, 1600, [1] * 8, 100, shards="random")
+    batches, _ = train(None, 1600, [1] * 8, 100)
     assert sorted(itertools.chain(*batches)) == list(range(1600))
     for batch in map(np.array, batches):
         assert set(batch // 200) == set(batch % 8) == set(range(8))
@@ -283,7 +283,8 @@ def test_random_shards_mix_sorted_and_periodic_samples():
 
 def test_an_epoch_continues_with_other_shards_seeds_and_ranks():
     state, used = None, []
-    for shards, seed, n_ranks in [(None, 0, 3), ("random", 0, 3), ("random", 1, 3), ("random", 1, 4), (None, 1, 4)]:
+    kinds = "in_order", "random", "random", "random", "in_order"
+    for shards, seed, n_ranks in zip(kinds, [0, 0, 1, 1, 1], [3, 3, 3, 4, 4], strict=True):
         batches, state = train(state, 900, [1] * n_ranks, 7, 3, shards=shards, seed=seed)
         used += itertools.chain(*batches)
     assert len(set(used)) == len(used)
@@ -295,3 +296,32 @@ def test_random_shards_continue_with_the_same_batches():
     options = {"n_epochs": 2, "shards": "random"}
     first, state = train(None, 200, [1] * 3, 7, 4, **options)
     assert first + train(state, 200, [1] * 3, 7, **options)[0] == train(None, 200, [1] * 3, 7, **options)[0]
+
+
+@pytest.mark.parametrize("hosts", ["aabbcc", "abbca", "aaabbc", "aabb", "abcabc", "aaabbbc"])
+def test_replicas_are_on_other_hosts(hosts):
+    readers = [set() for _ in range(20 * len(hosts))]
+    for rank, host in enumerate(hosts):
+        sampler = Sampler(readers)
+        sampler.attach(rank, len(hosts), hosts)
+        for sample in itertools.islice(sampler, 40):  # as if all other ranks were away
+            readers[sample].add(host)
+            sampler.seen += sampler.take_pending()
+    assert all(len(one) == 2 for one in readers)
+
+
+def test_an_epoch_continues_on_other_hosts():
+    state, used = None, []
+    for hosts in "aabb", "abab", "abba", "aaaa":
+        batches, state = train(state, 900, [1] * 4, 7, 3, hosts=hosts)
+        used += itertools.chain(*batches)
+    assert len(set(used)) == len(used)
+    assert set(used) | set(itertools.chain(*train(state, 900, [1] * 4, 7, hosts="aabb")[0])) == set(range(900))
+
+
+def test_a_state_keeps_its_shards_unless_others_are_named():
+    _, state = train(None, 200, [1] * 4, 10, shards="in_order")
+    for saved in state, {"seen": state["seen"]}:
+        assert max(train(saved, 200, [1] * 4, 10, 1, n_epochs=2)[0][0]) < 100
+        assert max(train(saved, 200, [1] * 4, 10, 1, n_epochs=2, shards="random")[0][0]) >= 100
+    assert max(train({"seen": [200]}, 200, [1] * 4, 10, 1, n_epochs=2)[0][0]) >= 100
