@@ -1,4 +1,4 @@
-"""Spread one number per rank to all ranks with the gossip messages."""
+"""Spread a few numbers per rank to all ranks with the gossip messages."""
 
 from collections.abc import Collection
 
@@ -18,10 +18,12 @@ class LatestValues:
     n_ranks : int
     default : float
         Value of a rank that has posted none yet.
+    width : int
+        Numbers in a value.
 
     Attributes
     ----------
-    entries : ndarray of shape (2, n_ranks)
+    entries : ndarray of shape (1 + width, n_ranks)
         The part of the message: the rounds in which the values were posted, -1 for none, and the values.
 
     Examples
@@ -34,23 +36,23 @@ class LatestValues:
     0.75
     """
 
-    def __init__(self, n_ranks: int, default: float = -1.0) -> None:
-        self.entries = np.full((2, n_ranks), -1.0)
-        self.entries[1] = self._default = default
+    def __init__(self, n_ranks: int, default: float = -1.0, width: int = 1) -> None:
+        self.entries = np.full((1 + width, n_ranks), -1.0)
+        self.entries[1:] = self._default = default
 
-    def post(self, rank: int, round_: int, value: float) -> None:
+    def post(self, rank: int, round_: int, value: float | Array) -> None:
         """Set the value of ``rank``."""
-        self.entries[:, rank] = round_, value
+        self.entries[0, rank], self.entries[1:, rank] = round_, value
 
     def restart(self, absent: Collection[int]) -> None:
         """Clear all values, and set those of the ``absent`` ranks, which post no more, to 0."""
-        self.entries[0], self.entries[1] = -1.0, self._default
+        self.entries[0], self.entries[1:] = -1.0, self._default
         for rank in absent:
             self.post(rank, 0, 0.0)
 
     def merge(self, entries: Array) -> None:
-        """Copy the newer values from a neighbour's entries, shape (2 * n_ranks,)."""
-        theirs = entries.reshape(2, -1)
+        """Copy the newer values from a neighbour's flat entries."""
+        theirs = entries.reshape(self.entries.shape)
         newer = theirs[0] > self.entries[0]
         self.entries[:, newer] = theirs[:, newer]
 

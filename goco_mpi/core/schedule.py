@@ -162,6 +162,25 @@ def one_peer(n_workers: int) -> Schedule:
     return Schedule(n_workers, rounds or ({},))
 
 
+def groups(n_workers: int, size: int) -> Schedule:
+    """Return the schedule in which groups of up to ``size`` workers average, with other members in each round.
+
+    In successive rounds the numbers of the members are 1, ``size``, ``size`` squared, ... apart. On size^k workers,
+    k rounds give every worker the exact mean.
+
+    Examples
+    --------
+    >>> [sorted(link for link in links if link[0] < link[1]) for links in groups(4, 2).rounds]
+    [[(0, 1), (2, 3)], [(0, 2), (1, 3)]]
+    """
+    rounds: list[Links] = []
+    while (stride := size ** len(rounds)) < n_workers:
+        order = np.argsort(np.arange(n_workers) % stride, kind="stable")
+        parts = [part.tolist() for part in np.array_split(order, math.ceil(n_workers / size))]
+        rounds.append({(i, j): 1.0 / len(part) for part in parts for i, j in itertools.permutations(part, 2)})
+    return Schedule(n_workers, tuple(rounds) or ({},))
+
+
 def from_matrix(n_workers: int, matrix: Sequence[Sequence[float]]) -> Schedule:
     """Return the schedule of one matrix, whose row i has the weights that worker i gives to each worker's vector.
 

@@ -148,7 +148,7 @@ def _on_ranks(
     from goco_mpi.run.gossip.exact_goco_connection import ShareWait, connect_hops
     from goco_mpi.run.gossip.gossip_connection import graph_communicator
 
-    with graph_communicator(session, layout) as graph:
+    with graph_communicator(session, context.neighbors) as graph:
         exchange, transport = connect_hops(session, layout, graph, context)
         rank = rounds(exchange, ShareWait(session.members, session.holders))
         with session.members.in_rounds():

@@ -11,10 +11,10 @@ from numpy.typing import NDArray
 
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBroadcast
+from goco_mpi.mpi.loop_files import LoopFiles
 from goco_mpi.mpi.membership.presence import LOOK_S, attend
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.stop.signals import exit_after_signal
-from goco_mpi.partial_means.loop_files import LoopFiles
 from goco_mpi.partial_means.rules.partial_mean import PartialMean, Review
 from goco_mpi.partial_means.rules.state_transfer import State
 from goco_mpi.partial_means.rules.step_orders import Waiting
@@ -76,7 +76,7 @@ class PartialMeans:
         self._next_transfer_s = 0.0
         self._n_counted = 0
         self._is_over = self._is_closed = self._has_said_alone = False
-        self._files = None if out is None else LoopFiles(session, self.protocol, Path(out), force)
+        self._files = None if out is None else LoopFiles(session, self.protocol, "partial mean", Path(out), force)
 
     @property
     def step(self) -> int:

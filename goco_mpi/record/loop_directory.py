@@ -1,4 +1,4 @@
-"""Write and read the record of a training loop with partial means: a directory with the file ``loop.json``."""
+"""Write and read the record of a training loop: a directory with the file ``loop.json``."""
 
 import json
 import re

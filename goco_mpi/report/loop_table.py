@@ -1,4 +1,4 @@
-"""Print the record of a training loop with partial means."""
+"""Print the record of a training loop."""
 
 from statistics import median
 

@@ -1,16 +1,16 @@
-"""Average the gradients of a module over the ranks that are ready, in a training loop of the user's own."""
+"""Train a module on all ranks without waiting for slow ones, in a training loop of the user's own."""
 
 import contextlib
 import functools
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import torch
 
 from goco_mpi.compute import threads
-from goco_mpi.errors import InputError
+from goco_mpi.errors import InputError, check_one_of
 from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.process import binding, launcher
 from goco_mpi.torch.best_model import BestModel
@@ -24,6 +24,9 @@ from goco_mpi.torch.training_state import TrainingState
 if TYPE_CHECKING:
     from mpi4py import MPI
 
+    from goco_mpi.torch.gossip_steps import GossipSteps
+
+METHODS = MEAN, GOSSIP = "partial_mean", "goco"
 _unfinished: list[DataParallel] = []
 PARALLEL_SIZE = 1 << 17
 """Length of a tensor for which PyTorch starts all its threads."""
@@ -32,9 +35,8 @@ PARALLEL_SIZE = 1 << 17
 class DataParallel:
     """Takes the place of `torch.nn.parallel.DistributedDataParallel`, and does not wait for slow ranks. Collective.
 
-    When ``backward()`` returns, the gradients of the module are the mean over all ranks that are ready. All ranks start
-    with the parameters of rank 0, and have the same ones after each step. A late rank first receives the state of the
-    others. The ranks of a node share its cores: each uses as many threads as there are cores per rank.
+    All ranks start with the parameters of rank 0, and have the same ones after `finish`. The ranks of a node share its
+    cores: each uses as many threads as there are cores per rank.
 
     With a `Sampler`, a schedule that the loop steps after each batch advances by the samples of all ranks. So it ends
     with the last epoch, whatever the number of steps is.
@@ -46,10 +48,15 @@ class DataParallel:
     *followers : object
         Other optimizers, schedules of learning rates, a `Sampler`, and anything else that changes during training and
         has ``state_dict``. None is ignored.
+    method : {'partial_mean', 'goco'}
+        ``partial_mean``: when ``backward()`` returns, the gradients are the mean over all ranks that are ready. All
+        ranks have the same parameters after each step, and a late rank first receives the state of the others.
+        ``goco``: each rank steps along its own gradient. At the end of ``optimizer.step()``, it averages its parameters
+        with those of a few other ranks that are in time.
     wait : bool
-        Let every step wait for all ranks, so that the loop may have collectives of its own.
+        Let every step wait for all ranks, so that the loop may have collectives of its own. Not with ``goco``.
     bfloat16 : bool
-        Send gradients as bfloat16 numbers, which are half as long as float32 ones. Gradients of that type always are.
+        Send bfloat16 numbers, which are half as long as float32 ones.
     out : path, optional
         Directory for a record of the run, for ``goco report``. During the run ``goco watch`` can follow it.
     force : bool
@@ -73,6 +80,7 @@ class DataParallel:
         module: torch.nn.Module,
         optimizer: torch.optim.Optimizer,
         *followers: Any,
+        method: str = "partial_mean",
         wait: bool = False,
         bfloat16: bool = False,
         out: str | Path | None = None,
@@ -90,10 +98,13 @@ class DataParallel:
         samplers = [one for one in followers if isinstance(one, Sampler)]
         self._names_new_leader = not any(isinstance(one, BestModel) for one in followers)
 
+        siblings = [other for other in _unfinished if other._comm == comm and not other.finished]
+        self._method = method
         self._hooks: list[Any] = []
 
         def prepare() -> None:
             _check(module, optimizer, followers)
+            _check_method(method, wait, [other._method for other in siblings])
             if self.size > 1 and not (wait and torch.distributed.is_available() and torch.distributed.is_initialized()):
                 self._hooks = _refuse_synchronized_layers(module)
             for sampler in samplers:
@@ -108,28 +119,35 @@ class DataParallel:
         followers = tuple(SamplerProgress(one) if isinstance(one, Sampler) else one for one in followers)
         state = TrainingState(module, optimizer, followers)
         copy_from_root(self._session, state)
-        halves = bfloat16 or all(one.grad_dtype == torch.bfloat16 for one in module.parameters() if one.requires_grad)
-        self._means = PartialMeans(self._session, StateParts(state), halves, out, force)
-        self._steps = ParallelSteps(self._session, module, state, samplers, self._means)
-        self._steps.waits = wait
-        for other in _unfinished:
-            if other._comm == comm and not other.finished:
-                self._steps.share_loop(other._steps)
+        self._steps: ParallelSteps | GossipSteps
+        if method == GOSSIP:
+            from goco_mpi.torch.gossip_steps import GossipSteps
+
+            self._steps = GossipSteps(self._session, module, state, samplers, bfloat16=bfloat16, out=out, force=force)
+        else:
+            halves = bfloat16 or all(
+                one.grad_dtype == torch.bfloat16 for one in module.parameters() if one.requires_grad
+            )
+            means = PartialMeans(self._session, StateParts(state), halves, out, force)
+            self._steps = ParallelSteps(self._session, module, state, samplers, means)
+            self._steps.waits = wait
+            for other in siblings:
+                self._steps.share_loop(cast("ParallelSteps", other._steps))
         _unfinished.append(self)
         exit_hooks.at_end(_finish_all, is_first=True)
 
     @property
     def step(self) -> int:
-        """Number of steps that the ranks have made together.
+        """Number of steps that the ranks have made together; with ``goco``, those of the rank that has made the most.
 
         Between `finished` and `finish` it also counts the steps without an effect, so that a loop over it ends.
         """
-        return self._means.step + self._steps.n_void
+        return self._steps.step
 
     @property
     def bytes_sent(self) -> int:
         """Number of bytes that this rank has sent."""
-        return self._means.bytes_sent
+        return self._steps.bytes_sent
 
     @property
     def finished(self) -> bool:
@@ -146,8 +164,8 @@ class DataParallel:
         """
         if self._is_over:
             return self._is_root
-        leads = self._means.leader == self.rank and not self.finished
-        if self._names_new_leader and self._means.leader != 0:
+        leads = self._steps.leader == self.rank and not self.finished
+        if self._names_new_leader and self._steps.leader != 0:
             self._names_new_leader = False
             if leads:
                 say(
@@ -156,17 +174,11 @@ class DataParallel:
                 )
         return leads
 
-    @contextlib.contextmanager
-    def no_sync(self) -> Iterator[None]:
+    def no_sync(self) -> contextlib.AbstractContextManager[None]:
         """Add up gradients over several ``backward()`` without averaging them."""
-        before, self._steps.averages = self._steps.averages, False
-        try:
-            yield
-        finally:
-            self._steps.averages = before
+        return self._steps.no_sync()
 
-    @contextlib.contextmanager
-    def join(self) -> Iterator[None]:
+    def join(self) -> contextlib.AbstractContextManager[None]:
         """Use all batches of ranks that have different numbers of them. The steps inside wait for all ranks.
 
         A rank at the end of the block counts with a gradient of zero, until all ranks are there.
@@ -174,17 +186,9 @@ class DataParallel:
         Raises
         ------
         InputError
-            If the loop has several `DataParallel` objects.
+            If the loop has several `DataParallel` objects, or the method ``goco``.
         """
-        if self._steps.siblings:
-            raise InputError("join() needs a single DataParallel. Pass it a ModuleList and all optimizers.")
-        self._steps.say_waiting("join() uses every batch of every rank")
-        before, self._steps.waits = self._steps.waits, True
-        try:
-            yield
-            self._steps.accompany()
-        finally:
-            self._steps.waits = before
+        return self._steps.join()
 
     @untraced
     def mean(self, value: float | torch.Tensor) -> torch.Tensor:
@@ -197,7 +201,7 @@ class DataParallel:
         Tensor
             A single number. It is NaN until the next ``backward()`` outside of `no_sync` writes the mean into it.
         """
-        return self._steps.logged.add(value)
+        return self._steps.mean(value)
 
     def finish(self) -> None:
         """End the steps of all ranks, compare their whole state, and make it equal. Removes all hooks."""
@@ -249,6 +253,19 @@ def _check(module: torch.nn.Module, optimizer: torch.optim.Optimizer, followers:
                 "The arguments after the optimizer must have state_dict and load_state_dict, as schedules and "
                 f"goco_mpi.torch.Sampler do. Got {type(follower).__name__}: leave it out."
             )
+
+
+def _check_method(method: str, wait: bool, of_siblings: Sequence[str]) -> None:
+    check_one_of("method", str(method), METHODS)
+    if method == GOSSIP and wait:
+        raise InputError(
+            "wait=True does not go with method='goco', whose ranks step on their own. Leave out one of them."
+        )
+    if of_siblings and GOSSIP in (method, *of_siblings):
+        raise InputError(
+            "method='goco' needs a single DataParallel. Pass it a ModuleList and all optimizers, or call finish() of "
+            "the earlier one first."
+        )
 
 
 def set_threads() -> None:

@@ -2,18 +2,18 @@
 
 import contextlib
 import os
-from typing import Any
+from typing import Any, cast
 
 import torch
 
 from goco_mpi.errors import InputError, RunError, check_one_of
 from goco_mpi.partial_means.rank_values import rank_values
 from goco_mpi.torch import divided_loader, lightning_versions
-from goco_mpi.torch.data_parallel import DataParallel
+from goco_mpi.torch.data_parallel import GOSSIP, DataParallel
 from goco_mpi.torch.equal_state import say
 from goco_mpi.torch.lightning_clocks import LightningClocks
 from goco_mpi.torch.lightning_progress import LightningProgress, finished_epochs
-from goco_mpi.torch.parallel_steps import values_for
+from goco_mpi.torch.parallel_steps import ParallelSteps, values_for
 from goco_mpi.torch.sampler import Sampler
 
 try:
@@ -57,6 +57,11 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
     world_size = 1
 
     def __init__(self, device: str | None = None, **options: Any) -> None:
+        if options.get("method") == GOSSIP:
+            raise InputError(
+                "LightningStrategy cannot use method='goco': Lightning needs all ranks in the same step at the end of "
+                "each epoch. Leave out method, or write the loop yourself with DataParallel."
+            )
         self._ranks = ranks = rank_values(options.get("comm"))
         if ranks.rank == 0 and (notice := lightning_versions.version_notice(lightning.__version__)):
             say(notice)
@@ -189,7 +194,7 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
         self._parallel = DataParallel(
             self.lightning_module, *self.optimizers, *followers, self._progress, self._clocks, **self._options
         )
-        self._steps = self._parallel._steps
+        self._steps = cast("ParallelSteps", self._parallel._steps)
         self._is_resized |= self._saved_batches not in (None, self._trainer.num_training_batches)
         if self._is_resized:  # otherwise each epoch has the steps for which the schedules were planned
             self._steps.schedules.place = self._progress.loop_place

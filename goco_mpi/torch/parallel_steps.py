@@ -1,7 +1,8 @@
 """The steps of one rank behind `DataParallel`: from the events of the loop to partial means, and back."""
 
+import contextlib
 import pickle
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -82,6 +83,51 @@ class ParallelSteps:
         self.siblings: list[ParallelSteps] = []
         self._said: set[str] = set()
         self._hooks = LoopHooks(self._trained, self)
+
+    # --- the interface of `DataParallel` ---
+
+    @property
+    def step(self) -> int:
+        """Number of steps that the ranks have made together, and of those without an effect."""
+        return self.means.step + self.n_void
+
+    @property
+    def leader(self) -> int:
+        """The lowest rank that was on time in the last step."""
+        return self.means.leader
+
+    @property
+    def bytes_sent(self) -> int:
+        """Number of bytes that this rank has sent."""
+        return self.means.bytes_sent
+
+    def mean(self, value: float | torch.Tensor) -> torch.Tensor:
+        """Return the tensor that the next step fills with the mean of a value."""
+        return self.logged.add(value)
+
+    @contextlib.contextmanager
+    def no_sync(self) -> Iterator[None]:
+        """Add up gradients without averaging them."""
+        before, self.averages = self.averages, False
+        try:
+            yield
+        finally:
+            self.averages = before
+
+    @contextlib.contextmanager
+    def join(self) -> Iterator[None]:
+        """Wait for all ranks in the steps of a block, and accompany the others at its end."""
+        if self.siblings:
+            raise InputError("join() needs a single DataParallel. Pass it a ModuleList and all optimizers.")
+        self.say_waiting("join() uses every batch of every rank")
+        before, self.waits = self.waits, True
+        try:
+            yield
+            self.accompany()
+        finally:
+            self.waits = before
+
+    # --- waiting ---
 
     def say_waiting(self, reason: str, steps: str = "steps") -> None:
         """Print once why steps wait. With two ranks they always do."""

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from goco_mpi.mpi.session import Session
 
-SamplerReport = tuple[list[float], list[Place]]
+SamplerReport = tuple[list[float] | NDArray[np.float64], list[Place]]
 """The samples of each shard that a rank has drawn for a step, and its places in its shards."""
 
 MAX_EXTENSION = 0.5
@@ -183,6 +183,11 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         """Whether the samples of all shards have counted about equally often."""
         passes = self.seen / self._division.lengths
         return bool(passes.min() >= MIN_EVEN_USE * passes.mean())
+
+    @property
+    def held_shards(self) -> list[int]:
+        """The shards from which this rank draws."""
+        return list(self._orders)
 
     def end(self) -> None:
         """End the present pass and `epochs`, as the other ranks have finished."""

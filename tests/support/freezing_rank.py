@@ -118,7 +118,7 @@ def by_means():
     save(params)
 
 
-def by_torch():
+def by_torch(**options):
     import torch
 
     from goco_mpi.torch import DataParallel
@@ -126,7 +126,7 @@ def by_torch():
     x, y = map(torch.tensor, rows())
     module = torch.nn.Linear(x.shape[1], 1, bias=False).double()
     optimizer = torch.optim.SGD(module.parameters(), lr=2.0, weight_decay=1 / len(y))
-    parallel = DataParallel(module, optimizer, out="loop")
+    parallel = DataParallel(module, optimizer, out="loop", **options)
     while parallel.step < N_STEPS:
         optimizer.zero_grad()
         torch.nn.functional.binary_cross_entropy_with_logits(module(x)[:, 0], y).backward()
@@ -163,13 +163,14 @@ ENTRIES = {
     "sums": by_sums,
     "means": by_means,
     "torch": by_torch,
+    "torch_goco": lambda: by_torch(method="goco"),
 }
 
 if __name__ == "__main__":
     entry, ranks, moment, n_calls, pause_s = [*sys.argv[1:], "0", "0"][:5]
     if "fit" in entry:
         assert goco_mpi.LogisticRegressionCV  # its imports would be slow while calls are counted
-    if entry == "torch":
+    if entry.startswith("torch"):
         import torch._dynamo  # noqa: F401  (the same for the imports of an optimizer)
     if moment == "parsing":
         from goco_mpi.data import readers

@@ -29,7 +29,7 @@ COMMANDS = {
     "goco_exact": 'method = {kind = "goco_exact"}',
 }
 """The further keys of the entries that call ``goco run``."""
-ERRORS = {"goco": 0.1, "means": 0.1, "torch": 0.1}
+ERRORS = {"goco": 0.1, "means": 0.1, "torch": 0.1, "torch_goco": 0.1}
 """Distance from the optimum of the entries that are not exact."""
 
 

@@ -322,7 +322,7 @@ def test_others_complete_a_step_that_one_rank_has_ended(
     module, last, states, lost = network(0), session.size - 1, {}, []
     optimizer = torch.optim.SGD(module.parameters(), 0.5, momentum=0.9)
     parallel = DataParallel(module, optimizer, comm=session.comm.plain)
-    receive = parallel._means.protocol.receive
+    receive = parallel._steps.means.protocol.receive
 
     def lose_confirmations(sender: int, message: Any) -> None:
         if parallel.step == 2 and message.kind == Kind.HELD and not lost:
@@ -330,7 +330,7 @@ def test_others_complete_a_step_that_one_rank_has_ended(
         if session.rank == last or message.kind != Kind.HELD or message.round not in lost:
             receive(sender, message)
 
-    monkeypatch.setattr(parallel._means.protocol, "receive", lose_confirmations)
+    monkeypatch.setattr(parallel._steps.means.protocol, "receive", lose_confirmations)
     while parallel.step < (3 if session.rank == last else 4) and not parallel.finished:
         module(torch.full((1, 6), float(session.rank))).square().sum().backward()
         optimizer.step()

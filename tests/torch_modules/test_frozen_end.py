@@ -30,10 +30,11 @@ trainer.save_checkpoint("last.ckpt")
 """
 
 
-def test_the_next_rank_leads_after_the_end(mpiexec, tmp_path, capsys):
-    Job(["env", "SHORT_TIMEOUTS=1", *mpiexec], tmp_path, "torch", 0, "late", n_ranks=3, limit_s=None).check_end_without(
-        0
-    )
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("entry", ["torch", "torch_goco"])
+def test_the_next_rank_leads_after_the_end(mpiexec, tmp_path, capsys, entry):
+    job = Job(["env", "SHORT_TIMEOUTS=1", *mpiexec], tmp_path, entry, 0, "late", n_ranks=3, limit_s=None)
+    job.check_end_without(0)
     assert main(["report", str(tmp_path / "loop")]) == 0
     assert f"without rank 0 on {HOST}" in capsys.readouterr().out
 

@@ -263,7 +263,7 @@ def test_a_transposed_buffer_of_any_type_is_compared(dtype):
 def test_a_late_rank_has_the_bits_of_the_others_in_its_first_step(session, capsys, change):
     loop, (make, n_layers), seen = FineTuning(), CHANGES[change], {}
     parallel = DataParallel(loop.module, loop.optimizer, loop.best, loop.teacher, comm=session.comm.plain)
-    protocol, received, late = parallel._means.protocol, [], session.size - 1
+    protocol, received, late = parallel._steps.means.protocol, [], session.size - 1
     take_over = protocol._state.take_over
     protocol._state.take_over = lambda parts: (received.append(sum(one.nbytes for one in parts)), take_over(parts))
     loop.step()

@@ -2,7 +2,7 @@
 
 import contextlib
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.exchange.gossip_exchange import GossipExchange, GossipOptions
@@ -17,15 +17,15 @@ from goco_mpi.run.gossip.gossip_transport import FaultTolerantTransport, GossipT
 
 
 @contextlib.contextmanager
-def graph_communicator(session: Session, layout: Layout) -> Iterator[MPI.Intracomm]:
+def graph_communicator(session: Session, peers: Sequence[int], survives: bool = True) -> Iterator[MPI.Intracomm]:
     """Yield the communicator of gossip or of a master. Collective, so a run calls it before any rank can be late.
 
     The vectors, the checks of the tolerance and the sums of the preconditioner share it, each with its own tags. It is
     not freed if messages may still be on their way: after the loss of a rank, or an error of only some ranks.
     """
-    plain, peers = session.comm.plain, list(layout.topology.neighbors(session.rank))
+    plain, peers = session.comm.plain, list(peers)
     with session.comm.blocking():
-        if _survives_failures(session, layout):  # Open MPI warns that its graph communicators are not tested for that
+        if session.fault_tolerant and survives:  # Open MPI warns that its graph communicators are not tested for that
             graph = plain.Dup()
         else:
             graph = plain.Create_dist_graph_adjacent(peers, peers, reorder=False)

@@ -84,7 +84,7 @@ class GossipEngine(Engine):
     @staticmethod
     @override
     def graph(session: Session, layout: Layout) -> contextlib.AbstractContextManager[MPI.Intracomm]:
-        return graph_communicator(session, layout)
+        return graph_communicator(session, layout.topology.neighbors(session.rank), layout.method.survives)
 
     def __init__(self, session: Session, problem: RankInput, control: Control) -> None:
         self._tolerance_check: ToleranceCheck | None = None

@@ -5,23 +5,44 @@ import os
 import sys
 import time
 import weakref
+from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
-from typing import Any
+from typing import Any, Protocol
 
 from goco_mpi.mpi.output import Check, OutputDirectory
 from goco_mpi.mpi.session import Session
-from goco_mpi.partial_means.rules.partial_mean import PartialMean
 from goco_mpi.record import loop_directory
 
 
+class LoopCounts(Protocol):
+    """The counts of one rank in a training loop. `RankSummary` explains the two lists."""
+
+    n_late: list[int]
+    waited_s: list[float]
+
+    @property
+    def step(self) -> int:
+        """Number of steps of the whole loop so far."""
+
+    @property
+    def n_catch_ups(self) -> int:
+        """Number of times that this rank was late."""
+
+    @property
+    def members(self) -> Sequence[int]:
+        """The ranks that were in time in the last step."""
+
+
 class LoopFiles:
-    """The record and the status of a training loop with partial means. Collective.
+    """The record and the status of a training loop. Collective.
 
     Parameters
     ----------
     session : Session
-    protocol : PartialMean
+    protocol : LoopCounts
+    method : str
+        Its name in the status.
     out : Path
         The directory for the record.
     force : bool
@@ -33,13 +54,13 @@ class LoopFiles:
         On all ranks, if the record could not be written, or another job is using the directory.
     """
 
-    def __init__(self, session: Session, protocol: PartialMean, out: Path, force: bool) -> None:
+    def __init__(self, session: Session, protocol: LoopCounts, method: str, out: Path, force: bool) -> None:
         self._session, self._protocol = session, protocol
         self._directory = directory = OutputDirectory(session, session.host, out, "out")
 
         def prepare() -> None:
             loop_directory.check_output(out, force)
-            directory.describe_job(method="partial mean")
+            directory.describe_job(method=method)
 
         directory.open(prepare, replaces_own=True)  # a program may have given up an earlier loop without finishing it
         pid = os.getpid()  # a forked child must leave the claim alone

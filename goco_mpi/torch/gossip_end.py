@@ -1,0 +1,103 @@
+"""Give all ranks one state at the end of gossip: the mean of the parameters, and everything else from one rank."""
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+
+from goco_mpi.torch.equal_state import make_equal
+from goco_mpi.torch.running_statistics import RunningStatistics
+from goco_mpi.torch.training_state import TrainingState
+
+if TYPE_CHECKING:
+    from goco_mpi.mpi.session import Session
+
+BATCH_SIZE = 1 << 20
+"""Small parameters are averaged together, up to so many numbers."""
+
+
+class RankEnd(NamedTuple):
+    """The place of a rank after its last step.
+
+    Attributes
+    ----------
+    rank, round : int
+    has_ended_loop : bool
+        Whether its program has left the loop by itself, so that its schedules are at their end.
+    n_steps : int
+    recent : list of int
+        The ranks of whose last steps it has heard.
+    """
+
+    rank: int
+    round: int
+    has_ended_loop: bool
+    n_steps: int
+    recent: list[int]
+
+
+def choose_ranks(ends: Sequence[RankEnd], max_delay: int) -> tuple[int, list[int]]:
+    """Return the rank whose state all get, and the ranks whose parameters count in the mean.
+
+    A rank that is behind has old parameters. One that no messages have linked with the first has trained another model.
+
+    Examples
+    --------
+    >>> ends = [RankEnd(0, 40, True, 40, [0, 1, 2, 3]), RankEnd(1, 99, False, 99, [1, 2])]
+    >>> choose_ranks([*ends, RankEnd(2, 98, True, 90, [1, 2]), RankEnd(3, 99, False, 99, [3])], max_delay=7)
+    (2, [1, 2])
+    """
+    newest = max(end.round for end in ends)
+    current = [end for end in ends if end.round >= newest - max_delay]
+    source = max(current, key=lambda end: (len(end.recent) * 2 > len(current), end.has_ended_loop, end.n_steps))
+    return source.rank, [end.rank for end in current if end is source or end.rank in source.recent]
+
+
+def end_equal(
+    session: Session,
+    state: TrainingState,
+    parameters: Sequence[torch.Tensor],
+    statistics: RunningStatistics,
+    own: RankEnd,
+    max_delay: int,
+) -> int:
+    """Give all ranks the same state, and return their last round. Collective; repeated if ranks are lost meanwhile."""
+
+    def mean(values: NDArray[np.float64], counts: bool, n_counted: int) -> NDArray[np.float64]:
+        total = np.empty_like(values)
+        session.comm.Allreduce(values if counts else np.zeros_like(values), total)
+        return total / n_counted
+
+    def agree() -> int:
+        ends: list[RankEnd] = session.comm.allgather(own)
+        source, counted = choose_ranks(ends, max_delay)
+        of_counted = partial(mean, counts=session.rank in counted, n_counted=len(counted))
+        for batch in _in_batches(parameters):
+            values = torch.cat([one.reshape(-1).to("cpu", torch.float64) for one in batch]).numpy()
+            parts = torch.from_numpy(of_counted(values)).split([one.numel() for one in batch])
+            for one, part in zip(batch, parts, strict=True):
+                one.copy_(part.view(one.shape))
+        last_round = max(end.round for end in ends)
+        statistics.average(last_round, of_counted)
+        make_equal(session, state, (session.rank == source,))
+        return last_round
+
+    return session.together(agree)
+
+
+def _in_batches(parameters: Sequence[torch.Tensor]) -> Iterator[list[torch.Tensor]]:
+    """Yield views of the parameters as real numbers. A large one is cut, so that its sum needs little memory."""
+    batch: list[torch.Tensor] = []
+    n_numbers = 0
+    for parameter in parameters:
+        whole = torch.atleast_1d(torch.view_as_real(parameter.data) if parameter.is_complex() else parameter.data)
+        for part in whole.chunk(1 + whole.numel() // BATCH_SIZE):
+            batch.append(part)
+            if (n_numbers := n_numbers + part.numel()) >= BATCH_SIZE:
+                yield batch
+                batch, n_numbers = [], 0
+    if batch:
+        yield batch

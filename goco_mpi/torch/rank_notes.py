@@ -1,0 +1,135 @@
+"""The facts of each rank that travel with the messages of gossip: steps, samples, learning rates and losses.
+
+A rank knows the notes of the others with a delay of a few rounds. So no two ranks need to decide alike from them.
+"""
+
+import itertools
+import math
+import statistics
+from collections.abc import Sequence
+
+import numpy as np
+
+from goco_mpi.compute.vectors import Array
+from goco_mpi.core.latest_values import LatestValues
+from goco_mpi.torch.best_model import BestModel
+from goco_mpi.torch.logged_means import MAX_VALUES
+from goco_mpi.torch.sampler import Sampler
+
+STEPS, ROUND, TIMELY_ROUND = range(3)
+"""The first rows of the table: a rank's steps, the round of the last one, and that of the last one in time."""
+PLACE_SIZE, PLACES_PER_SHARD = 4, 2
+"""The numbers of a `goco_mpi.torch.sample_division.Place`, and how many a rank reports for each of its shards."""
+
+
+class RankNotes:
+    """One rank's view of the notes of all ranks.
+
+    Parameters
+    ----------
+    rank, n_ranks : int
+    n_rates : int
+        The optimizers whose learning rates are noted.
+    samplers : sequence of Sampler
+    best : sequence of BestModel
+    max_delay : int
+        Rounds after which a rank without a newer note counts as late.
+
+    Attributes
+    ----------
+    table : LatestValues
+        For the transport. The view changes only in `read`.
+    """
+
+    def __init__(
+        self,
+        rank: int,
+        n_ranks: int,
+        *,
+        n_rates: int,
+        samplers: Sequence[Sampler],
+        best: Sequence[BestModel],
+        max_delay: int,
+    ) -> None:
+        self._rank, self._n_ranks, self._samplers, self._best, self._max_delay = (
+            rank,
+            n_ranks,
+            samplers,
+            best,
+            max_delay,
+        )
+        of_samplers = (len(one.held_shards) * (2 + PLACES_PER_SHARD * PLACE_SIZE) for one in samplers)
+        ends = itertools.accumulate([n_rates, 2 * len(best), MAX_VALUES, *of_samplers], initial=TIMELY_ROUND + 1)
+        rows = list(itertools.starmap(slice, itertools.pairwise(ends)))
+        self._rates, self._losses, self._values, *self._samples = rows
+        self.table = LatestValues(n_ranks, math.nan, width=rows[-1].stop - 1)
+        self._view = self.table.entries.copy()
+        self._view[: TIMELY_ROUND + 1] = 0.0
+        self._drawn = np.zeros((len(samplers), n_ranks))
+        self._counted: list[dict[tuple[int, int], float]] = [{} for _ in samplers]
+
+    def post(self, round_: int, is_timely: bool, rates: Sequence[float], values: Sequence[float]) -> None:
+        """Note a step of this rank, with the samples that it has drawn for it."""
+        note = np.full(len(self._view), math.nan)
+        note[STEPS], note[ROUND] = self.n_own_steps + 1, round_
+        note[TIMELY_ROUND] = round_ if is_timely else self._view[TIMELY_ROUND, self._rank]
+        note[self._rates] = rates
+        note[self._losses] = [number for one in self._best for number in (one.loss, one.epoch)]
+        note[self._values][: len(values)] = values
+        for sampler, drawn, rows in zip(self._samplers, self._drawn, self._samples, strict=True):
+            counts, places = sampler.take_report()
+            drawn += counts
+            numbers = [*((shard, drawn[shard]) for shard in sampler.held_shards), *places]
+            flat = list(itertools.chain(*numbers))
+            note[rows][: len(flat)] = flat
+        self.table.post(self._rank, int(note[STEPS]), note[1:])
+
+    def read(self, entries: Array) -> None:
+        """Take in the newer notes of a table: count their samples, and learn their lowest loss."""
+        for rank in np.flatnonzero(entries[STEPS] > self._view[STEPS]).tolist():
+            note = self._view[:, rank] = entries[:, rank]
+            for best, (loss, epoch) in zip(self._best, note[self._losses].reshape(-1, 2).tolist(), strict=True):
+                best.loss, best.epoch = min((best.loss, best.epoch), (loss, int(epoch)))
+            for sampler, counted, rows in zip(self._samplers, self._counted, self._samples, strict=True):
+                numbers, n_shards = note[rows][~np.isnan(note[rows])].astype(np.int64), len(sampler.held_shards)
+                new = np.zeros(self._n_ranks)
+                for shard, n_drawn in numbers[: 2 * n_shards].reshape(-1, 2).tolist():
+                    new[shard], counted[rank, shard] = n_drawn - counted.get((rank, shard), 0), n_drawn
+                sampler.count(rank, (new, numbers[2 * n_shards :].reshape(-1, PLACE_SIZE).tolist()))
+
+    def own_note(self) -> tuple[int, int, Array]:
+        """Return the arguments with which another rank's `table` gets the newest note of this one."""
+        return self._rank, self.n_own_steps, self._view[1:, self._rank]
+
+    @property
+    def n_own_steps(self) -> int:
+        """Number of steps of this rank."""
+        return int(self._view[STEPS, self._rank])
+
+    @property
+    def most_steps(self) -> int:
+        """Number of steps of the rank that has made the most."""
+        return int(self._view[STEPS].max())
+
+    def recent(self, row: int = ROUND) -> list[int]:
+        """Return the ranks that have made a step in the last rounds; with `TIMELY_ROUND`, one that was in time."""
+        rounds = self._view[row]
+        return [int(rank) for rank in np.flatnonzero(rounds >= rounds.max() - self._max_delay)]
+
+    @property
+    def leader(self) -> int:
+        """The lowest rank that is in time. It gives up later than the next one takes over, so that both may lead."""
+        rounds, lowest = self._view[TIMELY_ROUND], self.recent(TIMELY_ROUND)[0]
+        return min(self._rank, lowest) if rounds[self._rank] >= rounds.max() - 2 * self._max_delay else lowest
+
+    def usual_rate(self, number: int, own: float) -> float:
+        """Return the median learning rate of an optimizer on the ranks that are in time, given this rank's."""
+        rates = self._view[self._rates][number].copy()
+        rates[self._rank] = own
+        known = [rate for rate in rates[self.recent(TIMELY_ROUND)].tolist() if not math.isnan(rate)]
+        return statistics.median_low(known or [own])
+
+    def mean(self, place: int, own: float) -> float:
+        """Return the mean of a logged value: this rank's, and the newest ones of the other recent ranks."""
+        others = self._view[self._values][place, [rank for rank in self.recent() if rank != self._rank]]
+        return statistics.fmean([own, *others[~np.isnan(others)]])

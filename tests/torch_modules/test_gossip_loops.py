@@ -1,0 +1,390 @@
+"""Loops with method="goco" on real ranks. The oracle is plain PyTorch, with one copy of the module per rank."""
+
+import copy
+import math
+import time
+
+import numpy as np
+import pytest
+
+torch = pytest.importorskip("torch", reason="torch is not installed")
+
+from goco_mpi.cli.main import main  # noqa: E402
+from goco_mpi.errors import InputError  # noqa: E402
+from goco_mpi.protocol.deadline import Deadline  # noqa: E402
+from goco_mpi.torch import BestModel, DataParallel, Sampler, gossip_steps  # noqa: E402
+
+SIZE = 240
+FEATURES = torch.randn(SIZE, 6, generator=torch.Generator().manual_seed(0))
+CLASSES = FEATURES[:, :3].argmax(dim=1)
+DATASET = torch.utils.data.TensorDataset(FEATURES, CLASSES)
+
+
+@pytest.fixture
+def no_deadline(monkeypatch):
+    monkeypatch.setattr("goco_mpi.run.gossip.program_rounds.message_deadline", lambda _: Deadline(math.inf, 1.0))
+
+
+@pytest.fixture
+def gossip(session):
+    """Return a function that creates the loop's object, which is finished after the test."""
+    created = []
+
+    def create(*arguments, **options):
+        created.append(DataParallel(*arguments, method="goco", comm=session.comm.plain, **options))
+        return created[-1]
+
+    yield create
+    for parallel in created:
+        parallel.finish()
+
+
+def network():
+    torch.manual_seed(0)
+    return torch.nn.Sequential(torch.nn.Linear(6, 8), torch.nn.Tanh(), torch.nn.Linear(8, 3))
+
+
+def flat(module):
+    return torch.nn.utils.parameters_to_vector(module.parameters()).detach().clone()
+
+
+def loss_of(module, rank, step):
+    rows = torch.randperm(SIZE, generator=torch.Generator().manual_seed(100 * step + rank))[:8]
+    return torch.nn.functional.cross_entropy(module(FEATURES[rows]), CLASSES[rows])
+
+
+def await_file(path):
+    while not path.exists():
+        time.sleep(0.005)
+
+
+def plain(module, optimizers, rank, step, scaler):
+    loss_of(module, rank, step).backward()
+    for optimizer in optimizers:
+        optimizer.step()
+
+
+def accumulated_and_clipped(module, optimizers, rank, step, scaler):
+    for part in range(2):
+        (loss_of(module, rank, 2 * step + part) / 2).backward()
+    torch.nn.utils.clip_grad_norm_(module.parameters(), 0.1)
+    optimizers[0].step()
+
+
+def with_closure(module, optimizers, rank, step, scaler):
+    optimizers[0].step(lambda: loss_of(module, rank, step).backward())
+
+
+def scaled(module, optimizers, rank, step, scaler):
+    scaler.scale(loss_of(module, rank, step)).backward()
+    scaler.step(optimizers[0])
+    scaler.update()
+
+
+def thawed(module, optimizers, rank, step, scaler):
+    module[0].requires_grad_(step >= 3)
+    plain(module, optimizers, rank, step, scaler)
+
+
+def compiled(module, optimizers, rank, step, scaler):
+    plain(torch.compile(module, backend="aot_eager"), optimizers, rank, step, scaler)
+
+
+def two_optimizers(module, optimizers, rank, step, scaler):
+    plain(module, optimizers[::-1], rank, step, scaler)
+
+
+STEPS = plain, accumulated_and_clipped, with_closure, scaled, thawed, compiled, two_optimizers
+
+
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.ranks(3)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("take_step", "has_pairs"), [*((one, False) for one in STEPS), (plain, True)])
+def test_each_rank_steps_and_then_averages_in_its_group(
+    session, gossip, no_deadline, monkeypatch, take_step, has_pairs
+):
+    if has_pairs:
+        monkeypatch.setattr(gossip_steps, "MAX_BYTES_IN_FOURS", 0)
+
+    def parts():
+        module = network()
+        layers = [module[0], module[2]] if take_step is two_optimizers else [module]
+        optimizers = [torch.optim.SGD(one.parameters(), 0.3, momentum=0.9) for one in layers]
+        return module, optimizers, torch.amp.GradScaler("cpu")
+
+    copies, expected = [parts() for _ in range(3)], []
+    for step in range(6):
+        for rank, (module, optimizers, scaler) in enumerate(copies):
+            take_step(module, optimizers, rank, step, scaler)
+            module.zero_grad()
+        group = [copies[rank][0] for rank in ([0, 1 + step % 2] if has_pairs else range(3))]
+        with torch.no_grad():
+            for tensors in zip(*(module.parameters() for module in group), strict=True):
+                mean = torch.stack(tensors).mean(dim=0)
+                for one in tensors:
+                    one.copy_(mean)
+        expected.append([flat(module) for module, *_ in copies])
+
+    module, optimizers, scaler = parts()
+    parallel = gossip(module, *optimizers, scaler)
+    for step in range(6):
+        take_step(module, optimizers, session.rank, step, scaler)
+        module.zero_grad()
+        torch.testing.assert_close(flat(module), expected[step][session.rank])
+        assert parallel.step == step + 1
+    session.barrier()
+    parallel.finish()
+    torch.testing.assert_close(flat(module), torch.stack(expected[-1]).mean(dim=0))
+    momentum = optimizers[0].state[module[0].weight]["momentum_buffer"]
+    assert len(set(session.comm.allgather((flat(module).numpy().tobytes(), momentum.numpy().tobytes())))) == 1
+
+
+@pytest.mark.mpi(min_size=1)
+def test_one_rank_trains_as_pytorch_does():
+    from mpi4py import MPI
+
+    ends = []
+    for is_parallel in False, True:
+        module = network()
+        optimizer = torch.optim.AdamW(module.parameters(), 0.05, weight_decay=0.1)
+        schedule = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.05, total_steps=20)
+        parallel = DataParallel(module, optimizer, schedule, method="goco", comm=MPI.COMM_SELF) if is_parallel else None
+        for step in range(20):
+            accumulated_and_clipped(module, [optimizer], 0, step, None)
+            optimizer.zero_grad()
+            schedule.step()
+        if parallel is not None:
+            parallel.finish()
+        ends.append(flat(module))
+    assert torch.equal(*ends)
+
+
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("noise", [0.0, 100.0])
+def test_adam_goes_as_far_as_with_the_mean_gradient(session, gossip, no_deadline, noise):
+    """Adam's step is about lr g / sqrt(g^2 + variance), and the mean of N gradients has 1/N of the variance."""
+    module = torch.nn.Linear(40_000, 1, bias=False)
+    torch.nn.init.zeros_(module.weight)
+    optimizer = torch.optim.AdamW(module.parameters(), 1.0, betas=(0.0, 0.99), weight_decay=0.0)
+    parallel, generator = gossip(module, optimizer), torch.Generator().manual_seed(session.rank)
+    for step in range(100):
+        if step == 40:
+            before = module.weight.mean().item()
+        module(-1.0 - math.sqrt(noise) * torch.randn(40_000, generator=generator)).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+    assert (module.weight.mean().item() - before) / 60 == pytest.approx((1.0 + noise / session.size) ** -0.5, rel=0.1)
+    assert optimizer.param_groups[0]["lr"] == 1.0
+    session.barrier()
+    parallel.finish()
+
+
+@pytest.mark.mpi(min_size=3)
+def test_the_gain_leaves_decoupled_weight_decay_as_it_is(session, gossip, no_deadline):
+    module = torch.nn.ParameterList([torch.zeros(5000), torch.ones(1)])
+    optimizer = torch.optim.AdamW(module.parameters(), 0.1, weight_decay=0.1)
+    gossip(module, optimizer)
+    for step in range(30):
+        noise = torch.randn(5000, generator=torch.Generator().manual_seed(100 * step + session.rank))
+        (module[0] @ noise + 0.0 * module[1]).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+    assert module[1].item() == pytest.approx(0.99**30, rel=1e-4)
+    session.barrier()
+
+
+@pytest.mark.mpi(min_size=3)
+def test_bfloat16_halves_the_bytes_and_loses_no_small_step(session, gossip, no_deadline):
+    module = torch.nn.ParameterList([torch.ones(100_000)])
+    optimizer = torch.optim.SGD(module.parameters(), 1e-4)
+    parallel = gossip(module, optimizer, bfloat16=True)
+    for _ in range(50):
+        (session.rank * module[0].sum()).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+    assert parallel.bytes_sent < 50 * (session.size - 1) * 220_000
+    session.barrier()
+    parallel.finish()
+    assert 1.0 - module[0].mean().item() == pytest.approx(50e-4 * (session.size - 1) / 2, rel=1e-2)
+
+
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("comes_back", [False, True])
+def test_the_others_go_on_without_rank_0(session, gossip, tmp_path, capsys, comes_back):
+    """Each step adds 1 to the weight, and rank 0 stands still after its first one."""
+    folder, module = session.comm.bcast(tmp_path), torch.nn.Linear(1, 1, bias=False)
+    torch.nn.init.zeros_(module.weight)
+    optimizer = torch.optim.SGD(module.parameters(), 1.0)
+    parallel = gossip(module, optimizer, out=folder / "loop")
+
+    def take_step():
+        (-module.weight.sum()).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+
+    take_step()
+    session.barrier()
+    for _ in range(99 if session.rank else 0):
+        take_step()
+    if session.rank:
+        assert module.weight.item() > 50
+        assert session.rank > 1 or parallel.is_leader
+    session.barrier()
+    if comes_back and session.rank == 0:
+        for _ in range(20):
+            take_step()
+        assert module.weight.item() > 50
+    session.barrier()
+    parallel.finish()
+    assert module.weight.item() > 80
+    assert parallel.step == 100
+    if session.root:
+        assert main(["report", str(folder / "loop")]) == 0
+        assert "Slow: rank 0" in capsys.readouterr().out
+
+
+@pytest.mark.mpi(min_size=3)
+def test_the_step_of_a_late_rank_reaches_the_others(session, gossip):
+    """Only the last rank has a gradient. It takes one step for ten of the others."""
+    module = torch.nn.Linear(1, 1, bias=False)
+    torch.nn.init.zeros_(module.weight)
+    optimizer, is_late = torch.optim.SGD(module.parameters(), 1.0), session.rank == session.size - 1
+    gossip(module, optimizer)
+    reached = [0.0]
+    for _ in range(5):
+        for is_turn, n_steps in (not is_late, 10), (is_late, 1):
+            for _ in range(n_steps * is_turn):
+                (-float(is_late) * module.weight.sum()).backward()
+                optimizer.step()
+                optimizer.zero_grad()
+            session.barrier()
+        reached.append(max(session.comm.allgather(module.weight.item())[:-1]))
+    assert (np.diff(reached)[1:] > 0.1).all()
+
+
+def train(session, gossip, n_epochs, saved=None, pause=lambda parallel: None):
+    """Return the parts of the manual's loop after it, and the samples that this rank has drawn."""
+    module, drawn = network(), []
+    optimizer, best = torch.optim.AdamW(module.parameters(), 0.05), BestModel(module)
+    sampler = Sampler(DATASET, comm=session.comm.plain)
+    loader = torch.utils.data.DataLoader(range(SIZE), 4, sampler=sampler)
+    schedule = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.05, total_steps=6 * len(loader))
+    parts = {"module": module, "optimizer": optimizer, "schedule": schedule, "best": best, "sampler": sampler}
+    for name, state in (saved or {}).items():
+        parts[name].load_state_dict(state)
+    parallel = gossip(module, optimizer, schedule, best, sampler)
+    for epoch in sampler.epochs(6):
+        if epoch >= n_epochs:
+            break
+        for rows in loader:
+            pause(parallel)
+            drawn += rows.tolist()
+            torch.nn.functional.cross_entropy(module(FEATURES[rows]), CLASSES[rows]).backward()
+            optimizer.step()
+            optimizer.zero_grad()
+            schedule.step()
+        best.update(torch.nn.functional.cross_entropy(module(FEATURES), CLASSES).item(), sampler.epoch)
+    parallel.finish()
+    return parts, drawn
+
+
+@pytest.mark.mpi(min_size=3)
+def test_replicas_draw_the_samples_of_a_frozen_rank(session, gossip, tmp_path):
+    ended = session.comm.bcast(tmp_path) / "ended"
+
+    def finishing(*arguments):
+        parallel = gossip(*arguments)
+        finish, parallel.finish = parallel.finish, lambda: (ended.touch(), finish())
+        return parallel
+
+    def pause(parallel):
+        await_file(ended) if session.rank == 1 else time.sleep(0.003)
+
+    parts, drawn = train(session, finishing, 6, pause=pause)
+    of_ranks = session.comm.allgather(drawn)
+    assert len(of_ranks[1]) <= 8
+    assert len(set(drawn)) <= 2 * math.ceil(SIZE / session.size)  # it reads only its two shards
+    assert np.bincount(sum(of_ranks, []), minlength=SIZE).min() >= 1
+    assert 6 * SIZE <= parts["sampler"].seen.sum() <= sum(map(len, of_ranks))
+    assert parts["optimizer"].param_groups[0]["lr"] < 1e-4
+    parts["best"].restore()
+    assert (parts["module"](FEATURES).argmax(dim=1) == CLASSES).float().mean() > 0.9
+    assert len(set(session.comm.allgather((parts["best"].loss, flat(parts["module"]).numpy().tobytes())))) == 1
+
+
+@pytest.mark.mpi(min_size=3)
+def test_a_loop_resumes_on_another_number_of_ranks(session, gossip):
+    from mpi4py import MPI
+
+    from goco_mpi.mpi.session import Session
+
+    parts, before = train(session, gossip, 3)
+    saved = copy.deepcopy({name: part.state_dict() for name, part in parts.items()})
+    alone = Session(MPI.COMM_SELF)
+    parts, after = train(alone, lambda *parts: DataParallel(*parts, method="goco", comm=MPI.COMM_SELF), 6, saved)
+    alone.close()
+    assert 6 * SIZE <= session.comm.allreduce(len(before)) + len(after) < 6.5 * SIZE
+    assert parts["optimizer"].param_groups[0]["lr"] < 1e-4
+
+
+@pytest.mark.mpi(min_size=3)
+def test_ranks_step_at_the_usual_learning_rate(session, gossip, no_deadline):
+    module = torch.nn.Linear(1, 1, bias=False)
+    optimizer = torch.optim.SGD(module.parameters(), 1.0)
+    parallel, weights = gossip(module, optimizer), []
+    optimizer.param_groups[0]["lr"] = 1.0 if session.rank == 0 else 0.1  # as after a plateau that rank 0 has missed
+    for _ in range(4):
+        mean = parallel.mean(float(session.rank))
+        (-module.weight.sum()).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+        weights.append(module.weight.item())
+    assert np.diff(weights) == pytest.approx([0.1] * 3, rel=1e-4)
+    assert mean.item() == pytest.approx((session.size - 1) / 2)
+    session.barrier()
+
+
+@pytest.mark.mpi(min_size=3)
+def test_loops_that_gossip_cannot_train_are_refused(session, gossip):
+    module = network()
+    optimizer = torch.optim.SGD(module.parameters(), 0.1)
+    with pytest.raises(InputError, match="method must be"):
+        DataParallel(module, optimizer, method="gossip", comm=session.comm.plain)
+    with pytest.raises(InputError, match="wait=True does not go with"):
+        gossip(module, optimizer, wait=True)
+    with pytest.raises(InputError, match="cannot use LBFGS"):
+        gossip(module, torch.optim.LBFGS(module.parameters()))
+    module[0].requires_grad_(session.rank == 0)
+    with pytest.raises(InputError, match=r"0\.weight frozen on all ranks or on none"):
+        gossip(module, optimizer)
+    module[0].requires_grad_(False)
+    parallel = gossip(module, optimizer)
+    with pytest.raises(InputError, match="needs a single DataParallel"):
+        gossip(module, optimizer)
+    with pytest.raises(InputError, match=r"has no join\(\)"):
+        parallel.join()
+    module[0].requires_grad_(True)
+    with pytest.raises(InputError, match=r"Got a gradient for 0\..*freeze those that thaw later only after it"):
+        loss_of(module, 0, 0).backward()
+
+
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("n_steps", [3, 30])
+def test_a_loop_without_the_step_of_an_optimizer_is_refused(gossip, n_steps):
+    module = network()
+    parallel, n_made = gossip(module, torch.optim.SGD(module.parameters(), 0.1)), 0
+    with pytest.raises(InputError, match="changes them without that call"):
+        for step in range(n_steps):
+            loss_of(module, 0, step).backward()
+            for parameter in module.parameters():
+                parameter.data -= 0.1 * parameter.grad
+            n_made += 1
+        parallel.finish()
+    assert n_made == min(n_steps, 20)
+    if n_steps > 20:
+        with pytest.raises(InputError):
+            parallel.finish()
