@@ -3,9 +3,9 @@
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
-from goco_mpi.config.layout import Layout, lay_out
+from goco_mpi.config.layout import Layout, SumLayout, lay_out
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import ranks_text
 from goco_mpi.pieces.piece_holders import Deal, PieceHolders
@@ -37,7 +37,7 @@ def recorded_layout(run: RunRecord, config: RunConfig, n_ranks: int) -> Layout:
     if not rows or len(rows) != n_ranks or rows[0]["quota"] is None:
         return layout
     deal = Deal(tuple(row["pieces"] for row in rows), tuple(row["quota"] for row in rows))
-    return layout.with_holders(replace(layout.piece_holders, deal=deal))
+    return cast("SumLayout", layout).with_holders(replace(layout.piece_holders, deal=deal))
 
 
 def hosts_table(result: Mapping[str, Any]) -> tuple[list[str], list[list[str]]]:

@@ -215,7 +215,11 @@ class _Replays:
 
     def parameters(self, n_further: int) -> tuple[Array, Array]:
         """Return both. A solver that has not ended gets up to ``n_further`` more rounds."""
-        others = {"standby": partial(self._sums, n_further), "allreduce": self._allreduce, "models": self._exact_goco}
+        others: dict[str, Callable[[], tuple[Array, Array]]] = {
+            "standby": partial(self._sums, n_further),
+            "allreduce": self._allreduce,
+            "models": self._exact_goco,
+        }
         return others.get(self._layout.method.exchange, self._gossip)()
 
     def _starts(self) -> list[Start] | None:

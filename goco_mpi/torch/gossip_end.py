@@ -15,6 +15,8 @@ from goco_mpi.torch.training_state import TrainingState
 if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
 
+MIN_STEADY_STEPS = 0.75
+"""Part of the most steps that some rank must have made, if the result is to do without those that are coming back."""
 BATCH_SIZE = 1 << 20
 """Small parameters are averaged together, up to so many numbers."""
 
@@ -30,6 +32,8 @@ class RankEnd(NamedTuple):
     n_steps : int
     recent : list of int
         The ranks of whose last steps it has heard.
+    is_coming_back : bool
+        Whether it has lately skipped many rounds.
     """
 
     rank: int
@@ -37,6 +41,7 @@ class RankEnd(NamedTuple):
     has_ended_loop: bool
     n_steps: int
     recent: list[int]
+    is_coming_back: bool = False
 
 
 def choose_ranks(ends: Sequence[RankEnd], max_delay: int) -> tuple[int, list[int]]:
@@ -50,8 +55,11 @@ def choose_ranks(ends: Sequence[RankEnd], max_delay: int) -> tuple[int, list[int
     >>> choose_ranks([*ends, RankEnd(2, 98, True, 90, [1, 2]), RankEnd(3, 99, False, 99, [3])], max_delay=7)
     (2, [1, 2])
     """
-    newest = max(end.round for end in ends)
-    current = [end for end in ends if end.round >= newest - max_delay]
+    steady: Sequence[RankEnd] = [end for end in ends if not end.is_coming_back]
+    if max((end.n_steps for end in steady), default=-1) < MIN_STEADY_STEPS * max(end.n_steps for end in ends):
+        steady = ends
+    newest = max(end.round for end in steady)
+    current = [end for end in steady if end.round >= newest - max_delay]
     source = max(current, key=lambda end: (len(end.recent) * 2 > len(current), end.has_ended_loop, end.n_steps))
     return source.rank, [end.rank for end in current if end is source or end.rank in source.recent]
 

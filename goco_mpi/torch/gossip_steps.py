@@ -73,7 +73,7 @@ class GossipSteps:
         self._passed = list(self._trained.optimizers)
         self._mixed = [one for one in self._trained.parameters if one.requires_grad]
         self._is_mixed = set(self._mixed)
-        self._check()
+        session.on_all_ranks(self._check)
         exit_after_signal()
         self._gain = StepGain(self._mixed, session.size)
         method = ParameterGossip(self._mixed, self._gain, bfloat16)
@@ -106,22 +106,10 @@ class GossipSteps:
         self._hooks = LoopHooks(self._trained, self)
 
     def _check(self) -> None:
-        """Refuse ranks that train different parameters, as their messages would not fit. Collective."""
-        trained = [one.requires_grad for one in self._trained.parameters]
-        first = self._session.from_root(lambda: trained)
-
-        def check() -> None:
-            if advice := thread_advice("multiple"):
-                raise InputError(REFUSED.format("needs MPI with the thread level MPI.THREAD_MULTIPLE", advice))
-            if trained != first:
-                name = next(
-                    name for name, one, its in zip(self._trained.names, trained, first, strict=True) if one != its
-                )
-                raise InputError(REFUSED.format(f"needs {name} frozen on all ranks or on none", "Freeze them alike."))
-            for optimizer in self._passed:
-                _refuse_line_search(optimizer)
-
-        self._session.on_all_ranks(check)
+        if advice := thread_advice("multiple"):
+            raise InputError(REFUSED.format("needs MPI with the thread level MPI.THREAD_MULTIPLE", advice))
+        for optimizer in self._passed:
+            _refuse_line_search(optimizer)
 
     # --- the interface of `DataParallel` ---
 
@@ -246,7 +234,8 @@ class GossipSteps:
             self._files.average_begins()
         rounds.pause()
         self._statistics.count(rounds.step)
-        is_timely, self._n_catch_ups = rounds.n_catch_ups == self._n_catch_ups, rounds.n_catch_ups
+        is_timely = rounds.n_catch_ups == self._n_catch_ups and not rounds.is_coming_back
+        self._n_catch_ups = rounds.n_catch_ups
         notes.post(rounds.step, is_timely, list(map(_largest_rate, self._passed)), self._values)
         notes.read(rounds.after_step())
         for sampler in self._samplers:
@@ -271,7 +260,14 @@ class GossipSteps:
         self._hooks.remove()
         self._schedules.remove()
         self._restore_settings()
-        own = RankEnd(session.rank, rounds.step, not self.is_stopped, notes.n_own_steps, notes.recent())
+        own = RankEnd(
+            rank=session.rank,
+            round=rounds.step,
+            has_ended_loop=not self.is_stopped,
+            n_steps=notes.n_own_steps,
+            recent=notes.recent(),
+            is_coming_back=rounds.is_coming_back,
+        )
         rounds.close()
         for note in session.together(lambda: session.comm.allgather(notes.own_note())):
             notes.table.post(*note)

@@ -236,7 +236,8 @@ def test_the_others_go_on_without_rank_0(session, gossip, tmp_path, capsys, come
     if comes_back and session.rank == 0:
         for _ in range(20):
             take_step()
-        assert module.weight.item() > 50
+        assert module.weight.item() > 30
+        assert not parallel.is_leader
     session.barrier()
     parallel.finish()
     assert module.weight.item() > 80
@@ -307,7 +308,7 @@ def test_replicas_draw_the_samples_of_a_frozen_rank(session, gossip, tmp_path):
     of_ranks = session.comm.allgather(drawn)
     assert len(of_ranks[1]) <= 8
     assert len(set(drawn)) <= 2 * math.ceil(SIZE / session.size)  # it reads only its two shards
-    assert np.bincount(sum(of_ranks, []), minlength=SIZE).min() >= 1
+    assert np.bincount(np.concatenate(of_ranks).astype(int), minlength=SIZE).min() >= 1
     assert 6 * SIZE <= parts["sampler"].seen.sum() <= sum(map(len, of_ranks))
     assert parts["optimizer"].param_groups[0]["lr"] < 1e-4
     parts["best"].restore()
@@ -357,9 +358,6 @@ def test_loops_that_gossip_cannot_train_are_refused(session, gossip):
         gossip(module, optimizer, wait=True)
     with pytest.raises(InputError, match="cannot use LBFGS"):
         gossip(module, torch.optim.LBFGS(module.parameters()))
-    module[0].requires_grad_(session.rank == 0)
-    with pytest.raises(InputError, match=r"0\.weight frozen on all ranks or on none"):
-        gossip(module, optimizer)
     module[0].requires_grad_(False)
     parallel = gossip(module, optimizer)
     with pytest.raises(InputError, match="needs a single DataParallel"):

@@ -30,7 +30,7 @@ SUMS_PER_LOOK = 12
 """Sums after which the ranks agree on whether they were asked to stop. Most set-ups have fewer."""
 
 
-class PreconditionerSetUp(Observer):
+class PreconditionerSetUp(Observer, Transport):
     """Takes the sums when the clock of the run has started, so that its times include them.
 
     A rank begins to gossip as soon as it has the result. This object then takes the place of the gossip's transport,

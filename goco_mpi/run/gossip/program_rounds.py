@@ -103,6 +103,11 @@ class ProgramRounds(Observer):
         return self._gradient is None
 
     @property
+    def is_coming_back(self) -> bool:
+        """Whether this rank has skipped so much of the run that its parameters must not count in a result yet."""
+        return self._rounds.attendance.is_behind(self.step)
+
+    @property
     def members(self) -> list[int]:
         """All ranks but the neighbours that this one does not wait for."""
         return sorted(set(range(self._session.size)).difference(self._exchange.suspects()))

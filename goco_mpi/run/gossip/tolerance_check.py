@@ -9,7 +9,7 @@ import numpy as np
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.completion_rates import SILENT_ROUNDS
-from goco_mpi.core.exchange.loss_at_mean import LossAtMean
+from goco_mpi.core.exchange.loss_at_mean import Link, LossAtMean
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.preconditioned import Preconditioned, safe_step
 from goco_mpi.core.rounds import RankRounds
@@ -117,7 +117,7 @@ def _loss(context: WorkerContext, shard: int, params: Array, gradient: Array | N
     return context.local.owning(np.equal(context.shards, shard), context.n_shards).loss(params)
 
 
-class NewestMessages:
+class NewestMessages(Link):
     """The `Link` on MPI. Of each kind, one message is on its way to a rank, and the newest other waits."""
 
     def __init__(self, session: Session, comm: MPI.Intracomm) -> None:
