@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from goco_mpi.config.size_limits import check_ranks
 from goco_mpi.core.placement import Placement
-from goco_mpi.core.survival_odds import loss_probability, tolerated_failures
+from goco_mpi.core.survivors import loss_probability, tolerated_failures
 from goco_mpi.data.tasks import notify
 from goco_mpi.errors import InputError
 from goco_mpi.linear.useful_nodes import GAIN_OF_LARGE_NODE, useful_cores, useful_nodes

@@ -12,7 +12,7 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.matrix_text import parse_matrix
-from goco_mpi.config.text_file import read_text
+from goco_mpi.config.toml_text import read_text
 from goco_mpi.errors import InputError
 
 

@@ -39,8 +39,7 @@ from goco_mpi.config.schema import (
 )
 from goco_mpi.config.size_limits import MAX_NESTING, check_nesting, check_shard_limit, too_deep
 from goco_mpi.config.store_manifest import is_store, read_manifest
-from goco_mpi.config.text_file import read_text
-from goco_mpi.config.toml_text import parse_toml
+from goco_mpi.config.toml_text import parse_toml, read_text
 from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.core.methods.allreduce import AllreduceOptions
 from goco_mpi.core.methods.goco import GocoOptions

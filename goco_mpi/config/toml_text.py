@@ -1,8 +1,9 @@
-"""Read TOML of a limited depth, and write keys and values as TOML, which the standard library cannot."""
+"""Read small text files and TOML of a limited depth; write TOML, which the standard library cannot."""
 
 import json
 import re
 import tomllib
+from pathlib import Path
 from typing import Any
 
 from goco_mpi.config.size_limits import MAX_NESTING, check_nesting, too_deep
@@ -45,3 +46,19 @@ def inline(value: object) -> str:
     if isinstance(value, dict):
         return "{" + ", ".join(f"{inline(key)} = {inline(item)}" for key, item in value.items()) + "}"
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")  # JSON allows this control character
+
+
+def read_text(path: Path) -> str:
+    """Return the text of a file in UTF-8, with or without its byte order mark.
+
+    Raises
+    ------
+    OSError
+    UnicodeError
+        With the first line that is not UTF-8, and the remedy.
+    """
+    try:
+        return path.read_bytes().decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        line = len(error.object[: error.start + 1].splitlines())
+        raise UnicodeError(f"line {line} is not UTF-8. Save the file as UTF-8") from None

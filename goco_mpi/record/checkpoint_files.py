@@ -37,7 +37,6 @@ import numpy as np
 from msgspec import json
 from numpy.typing import NDArray
 
-import goco_mpi
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.families import family_of
 from goco_mpi.config.schema import CheckpointConfig, RunConfig, to_dict
@@ -48,6 +47,7 @@ from goco_mpi.record.atomic_files import atomic_file, companion, is_plain_file, 
 from goco_mpi.record.claim import Claim
 from goco_mpi.record.data_identity import DataIdentity
 from goco_mpi.record.snapshot_file import SnapshotFile, remove_snapshots
+from goco_mpi.upgrade.step_rules import writer_of_states
 
 SCHEMA_VERSION = 3
 READABLE_VERSIONS = (2, SCHEMA_VERSION)
@@ -195,7 +195,7 @@ class CheckpointFiles:
         self.directory = directory
         self._document = {
             "schema_version": SCHEMA_VERSION,
-            VERSION: goco_mpi.__version__,
+            VERSION: writer_of_states(),
             "n_ranks": n_ranks,
             "metadata": dict(metadata),
             "config": to_dict(config),
@@ -581,7 +581,7 @@ def read_rank(path: Path, rank: int, like: object = None, job: str | None = None
 
 def is_of_this_version(document: Mapping[str, Any]) -> bool:
     """Return whether the running version of goco has written a checkpoint, so that it can read the private part."""
-    return bool(document.get(VERSION) == goco_mpi.__version__)
+    return bool(document.get(VERSION) == writer_of_states())
 
 
 @contextlib.contextmanager

@@ -29,7 +29,6 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-import goco_mpi
 from goco_mpi.config.reader_options import ReaderOption
 from goco_mpi.errors import DISK_FAULTS, ArgumentError, InputError
 from goco_mpi.linear.preparation import Preparation
@@ -37,6 +36,7 @@ from goco_mpi.record.atomic_files import atomic_file, cancel_files, is_plain_fil
 from goco_mpi.record.flatten import portable_part, restore
 from goco_mpi.record.own_files import check_kind, in_the_way, without_marker
 from goco_mpi.record.run_listing import PREPARATION, PREPARATION_ARRAYS, has_only_arrays
+from goco_mpi.upgrade.step_rules import writer_of_states
 from goco_mpi.upgrade.tables import recorded_fit
 
 FILE, CHECKPOINT, MODEL = "fit.json", "checkpoint.npz", "model.npz"
@@ -241,7 +241,7 @@ def _state_of(arrays: dict[str, NDArray[Any]]) -> Any:
         from goco_mpi.upgrade import checkpoints
 
         return checkpoints.of_fit(text, arrays)
-    if arrays["version"] == goco_mpi.__version__:
+    if arrays["version"] == writer_of_states():
         return restore(text, arrays)
     return portable_part(text, arrays) | {"states": None}  # these are private even if they have no objects
 
@@ -307,7 +307,7 @@ def write(
 
     files: dict[str, dict[str, Any]] = {CHECKPOINT: {"state": np.frombuffer(state[0].encode(), np.uint8), **state[1]}}
     files[CHECKPOINT] |= {"stage": record.stage, "checksum": record.checksum}  # the record may not follow
-    files[CHECKPOINT]["version"] = goco_mpi.__version__
+    files[CHECKPOINT]["version"] = writer_of_states()
     if model is not None:
         _check_own_files(out)
         files[MODEL] = {"table": model[0]}

@@ -1,4 +1,4 @@
-"""Load the data of a run on MPI, and keep the facts about it for the record."""
+"""Load the data of a run on MPI, keep the facts about it for the record, and name keys that harm it."""
 
 import math
 import time
@@ -7,6 +7,8 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from typing import cast
+
+import numpy as np
 
 from goco_mpi.config.layout import Layout, SumLayout
 from goco_mpi.config.schema import RunConfig
@@ -17,6 +19,7 @@ from goco_mpi.data.node_speeds import deal_for_files
 from goco_mpi.data.problem import local_objective
 from goco_mpi.data.readers import Location, estimated_size, open_data, shared_bytes
 from goco_mpi.data.run_samples import divide
+from goco_mpi.data.tasks import notify
 from goco_mpi.errors import InputError
 from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.piece_holders import PieceHolders, default_n_pieces
@@ -27,6 +30,9 @@ MEMORY_FOR_DATA = 0.75
 """Part of a rank's memory that its shards and copies may take by default."""
 UNEQUAL_PARTITIONS = ("dirichlet", "column")
 """Their shards are not dealt out: a deal counts them as equal, and might overfill a node."""
+
+RARE_ROWS, MANY_RARE = 10, 0.01
+"""Rows below which a category learns mostly noise without a penalty, and the harmful number of such ones per row."""
 
 
 def copies_in_memory(config: RunConfig, memory: int, wanted: int) -> float:
@@ -152,3 +158,30 @@ def spare_in_gossip(layout: Layout) -> Callable[[Collection[int]], bool]:
         return survivors.connected and not survivors.lost_shards
 
     return lambda late: len(late) < layout.n_workers and can_spare(frozenset(late))
+
+
+def notify_of_rows(config: RunConfig, rows: HeldRows) -> None:
+    """Print a notice if the model needs the test rows."""
+    objective, is_exact = rows.objective, config.method.kind == "lbfgs" or config.refits
+    assert objective is not None
+    if config.data.test_fraction and not is_exact and config.path.weights_are_counts is not False:
+        weights = rows.train.weights / objective.unit_weight
+        if weights.max(initial=0.0) > 1.5 and np.allclose(weights, weights.round(), 1e-12, 0.0):
+            notify(
+                "if the weights are counts, the test rows take whole counts from the model. To fit them too, set "
+                "data.test_fraction = 0."
+            )
+
+
+def notify_of_scaling(config: RunConfig, rows: HeldRows) -> None:
+    """Print a notice if ``data.standardize`` frees many rare categories from the penalty."""
+    prepared, n_rows = rows.preparation, sum(rows.sizes)
+    if prepared.scale is None or prepared.category_starts is None or config.model.standard_errors:
+        return
+    n_rare = np.count_nonzero(n_rows * prepared.scale[prepared.category_starts[0] :] ** 2 < RARE_ROWS)
+    needs_scaling = config.method.kind != "lbfgs" and not config.method.preconditioned
+    if n_rare >= max(RARE_ROWS, MANY_RARE * n_rows) and not needs_scaling:
+        notify(
+            f"data.standardize weakens the penalty of {n_rare:,} categories with under {RARE_ROWS} rows, which then "
+            "learn noise. Set it to false; model.scaled_penalty scales only the numbers."
+        )

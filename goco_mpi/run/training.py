@@ -28,12 +28,12 @@ from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.record.checkpoint_files import KNOWS_TEST_ROWS
 from goco_mpi.record.outcome import Outcome
-from goco_mpi.run import harmful_keys, same_data
+from goco_mpi.run import same_data
 from goco_mpi.run.checkpoint import resume
 from goco_mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.run.engine import Engine
 from goco_mpi.run.first_save import FirstSave
-from goco_mpi.run.loading import Loading, load
+from goco_mpi.run.loading import Loading, load, notify_of_rows, notify_of_scaling
 from goco_mpi.run.setup import Control, RankInput, needs_of
 
 ENGINES = {
@@ -99,8 +99,8 @@ def train_experiment(
         layout, local, loading = loaded.layout, loaded.local, loaded.loading
         point = None if control.resume_point is None else loaded.point
         if loading.rows is not None and loading.rows.readers.root:
-            harmful_keys.notify_of_rows(config, loading.rows)
-            harmful_keys.notify_of_scaling(config, loading.rows)
+            notify_of_rows(config, loading.rows)
+            notify_of_scaling(config, loading.rows)
         if warm_start is not None and warm is not None:
             is_table = local.preparation is not None and local.preparation.encoding is not None
             resume.check_warm_start(loading.readers or session, warm_start, warm, local.n_params, is_table)

@@ -1,13 +1,21 @@
-"""Decide from the ``environment`` of a record whether this release takes the steps of its run."""
+"""Decide whether this code takes the steps of a recorded run, and has the classes of its checkpoints."""
 
 from collections.abc import Mapping
 from typing import Any
 
+import goco_mpi
 from goco_mpi.upgrade.experiments import is_of_earlier_release
 
 STEP_RULES = {"table_tiles": True, "long_table_tiles": True, "solver": 6, "stated_rates": 5}
 """Recorded with each run. ``solver`` rises when the solver takes other steps or rounds differently, and
 ``stated_rates`` when late ranks are treated differently. The first two say how the sums over tables are rounded."""
+STORED_CLASSES = 2
+"""Raise it if a class that checkpoints store moves or changes between two releases."""
+
+
+def writer_of_states() -> str:
+    """Return the name under which a checkpoint is written. Only the same writer reads its private part."""
+    return f"{goco_mpi.__version__}+{STORED_CLASSES}"
 
 
 def replay_refusal(environment: Mapping[str, Any], experiment: Mapping[str, Any]) -> str | None:

@@ -159,7 +159,7 @@ def test_a_rank_that_skips_rounds_records_the_right_ones():
         n_rounds = 14
 
         def observers(self, rank):
-            rank.snapshots = Snapshots(every=4)
+            rank.snapshots = Snapshots(every=4, keeps_params=False)
             return [rank.snapshots]
 
         def check_results(self):

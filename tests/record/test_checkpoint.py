@@ -18,6 +18,7 @@ from experiment_tables import changed
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import to_dict
 from goco_mpi.errors import InputError
+from goco_mpi.protocol.counters import RunCounts
 from goco_mpi.record import checkpoint_files, resumable
 from goco_mpi.record.checkpoint_files import DamagedError
 from goco_mpi.record.flatten import flatten
@@ -29,6 +30,15 @@ KILLS = 12
 
 def names(directory: Path) -> list[str]:
     return sorted(path.name for path in directory.iterdir())
+
+
+def test_a_checkpoint_with_moved_classes_gives_its_portable_part(tmp_path, monkeypatch):
+    with monkeypatch.context() as earlier:
+        earlier.setattr("goco_mpi.upgrade.step_rules.STORED_CLASSES", 1)
+        text, arrays = flatten({"round": 7, "counts": RunCounts()})
+        files(tmp_path, 1).write(1, 0, 7, text.replace("protocol.counters", "protocol.moved"), arrays)
+    (found,) = checkpoint_files.complete_checkpoints(tmp_path)
+    assert checkpoint_files.read_rank(found.path, 0, None) == {"round": 7}
 
 
 def test_checkpoint_is_complete_when_all_ranks_have_written(tmp_path: Path) -> None:

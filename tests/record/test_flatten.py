@@ -104,9 +104,8 @@ def test_every_method_continues_from_its_restored_state(name: str, half: int) ->
     # The restored states are copies, so the run that continued has not changed them.
     for params, other in zip(at_half, restored, strict=True):
         np.testing.assert_array_equal(params, other.params)
-    first = half - network.method.repeated_rounds(restored[0])
     restored = [network.method.resumed(state, place) for state, place in zip(restored, network.places, strict=True)]
-    network.go(restored, range(first, 2 * HALF))
+    network.go(restored, range(half, 2 * HALF))
     for state, other in zip(states, restored, strict=True):
         np.testing.assert_array_equal(state.params, other.params)
     assert any(np.abs(state.params - params).max() > 0.0 for state, params in zip(states, at_half, strict=True))

@@ -27,13 +27,13 @@ class Frozen(Observer):
         self._sign = sign
 
     def before_round(self, rank):
-        context, end_s = rank.worker.context, time.monotonic() + 60
+        context, end_s = rank.context, time.monotonic() + 60
         while context.worker == context.n_workers - 1 and rank.counts.rounds == 1 and not self._sign.exists():
             assert time.monotonic() < end_s
             time.sleep(0.005)
 
     def finish(self, rank):
-        if rank.worker.context.worker == 0:
+        if rank.context.worker == 0:
             self._sign.touch()
 
 

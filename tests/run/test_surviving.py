@@ -30,7 +30,7 @@ from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.run import setup, training
 from goco_mpi.run.gossip import gossip_connection
-from goco_mpi.run.gossip.gossip_failures import GossipFailureHandler
+from goco_mpi.run.gossip.gossip_engine import GossipFailureHandler
 from goco_mpi.run.gossip.gossip_transport import FaultTolerantTransport
 from goco_mpi.run.stop_conditions import StopConditions
 

@@ -12,7 +12,7 @@ from goco_mpi.cli.main import main
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config, read_config
 from goco_mpi.config.schema import to_dict
-from goco_mpi.core import survival_odds
+from goco_mpi.core import survivors
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError
 from goco_mpi.record.outcome import Outcome
@@ -201,11 +201,9 @@ def test_tolerated_failures_are_those_of_the_best_placement(communication_bound)
     config = parse_config({"data": {"shards": 16}, **{k: v for k, v in best.settings().items() if k != "step"}})
     placement = lay_out(config, N).placement
     assert (
-        communication_bound.tolerated_failures
-        == survival_odds.tolerated_failures(placement)
-        == best.choice.replication - 1
+        communication_bound.tolerated_failures == survivors.tolerated_failures(placement) == best.choice.replication - 1
     )
-    assert communication_bound.loss_probability[0.05] == survival_odds.loss_probability(placement, 0.05)
+    assert communication_bound.loss_probability[0.05] == survivors.loss_probability(placement, 0.05)
 
 
 @pytest.mark.medium

@@ -103,7 +103,7 @@ class Allreduce[S: State](Method[S]):
 
 
 class GradientDescent(Allreduce[State]):
-    """See the module."""
+    """Steps along the mean gradient."""
 
     def start(self, params: Array, context: WorkerContext) -> State:
         """Return a state with the parameters alone."""
@@ -123,7 +123,7 @@ class StepState(State):
 
 
 class DescentWithMomentum(Allreduce[StepState]):
-    """See the module."""
+    """Also repeats a part of the last step."""
 
     def __init__(self, beta: float) -> None:
         self.beta = beta

@@ -27,7 +27,7 @@ class AveragedState(State):
 
 
 class Averaged(Wrapper[AveragedState]):
-    """See the module."""
+    """Keeps an average of the late parameters of another method."""
 
     def _inner_state(self, state: AveragedState) -> State:
         return state.inner

@@ -18,7 +18,7 @@ class DgdOptions(GossipOptions, frozen=True):
 
 
 class Dgd(Descent):
-    """See the module."""
+    """The step and the average of GOCO, with each shard on one worker."""
 
     options = DgdOptions
     coded = False

@@ -50,7 +50,7 @@ class ExactDiffusionState(State):
 
 
 class ExactDiffusion(Method[ExactDiffusionState]):
-    """See the module."""
+    """Corrects each step by the last one, and then averages with the neighbours."""
 
     options = ExactDiffusionOptions
     reaches_optimum = True

@@ -32,7 +32,7 @@ class GradientCodingOptions(MethodOptions, frozen=True):
 
 
 class GradientCoding(MasterMethod):
-    """See the module."""
+    """A master that decodes the exact gradient from the workers that are in time."""
 
     options = GradientCodingOptions
     exact = True

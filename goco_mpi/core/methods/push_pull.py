@@ -74,7 +74,7 @@ class PushPullState(State):
 
 
 class PushPull(Method[PushPullState]):
-    """See the module."""
+    """Averages the parameters, and steps along a tracked sum of the gradients."""
 
     options = PushPullOptions
     reaches_optimum = True

@@ -56,7 +56,7 @@ class PushSumState(State):
 
 
 class PushSum(Method[PushSumState]):
-    """See the module."""
+    """Sends the running sums of its parameters and of its weight."""
 
     options = PushSumOptions
     restarts = True

@@ -35,7 +35,7 @@ class SgcOptions(DescentOptions, frozen=True):
 
 
 class Sgc(MasterMethod):
-    """See the module."""
+    """A master that steps along the weighted gradients that are in time."""
 
     options = SgcOptions
     solver = GradientDescent()

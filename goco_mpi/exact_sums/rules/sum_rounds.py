@@ -1,7 +1,7 @@
 """The rounds of one rank with the default method: each is one exact sum of a solver, whose pieces are the shards.
 
 A rank that stops the run reports that to all others. They end at once, also in the middle of a round, and the
-parameters of the newest round are the result. `goco_mpi.run.sums.last_point` joins their slices afterwards.
+parameters of the newest round are the result. `goco_mpi.run.sums.sum_engine` joins their slices afterwards.
 
 A rank whose solver has ended may still freeze. So the others go on until two holders of a piece have the result.
 """

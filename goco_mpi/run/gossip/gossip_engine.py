@@ -9,6 +9,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, cast, override
 
+import numpy as np
+
 from goco_mpi.config.families import family_of
 from goco_mpi.config.layout import Layout, batch, ends_in_two_sums, gossip_tolerance
 from goco_mpi.config.learning_rates import needs_curvature, staged, step_schedule
@@ -17,12 +19,13 @@ from goco_mpi.core.exchange.grace import Unevenness
 from goco_mpi.core.exchange.vector_exchange import VectorExchange
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.local_objective import RowObjective
-from goco_mpi.core.methods import State, WorkerContext
+from goco_mpi.core.methods import Encoding, State, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.minibatches import n_rows
 from goco_mpi.core.received_weights import Given
 from goco_mpi.core.rounds import RankRounds, Worker
 from goco_mpi.core.step_size import StepSchedule
+from goco_mpi.core.survivors import Survivors
 from goco_mpi.core.vector_rounds import VectorRounds
 from goco_mpi.errors import InputError
 from goco_mpi.linear.refit import Tested
@@ -33,6 +36,7 @@ from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.protocol.deadline import INTERRUPT_S, TIME_SLICES_S, Deadline
+from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.checkpoint_files import CompleteCheckpoint
 from goco_mpi.record.endings import ASKED_TO_STOP, STOPPED_EARLY
@@ -52,7 +56,6 @@ from goco_mpi.run.finish import (
 )
 from goco_mpi.run.gossip.driver import TimedGradientWork, Transport, drive
 from goco_mpi.run.gossip.gossip_connection import connect_gossip, graph_communicator
-from goco_mpi.run.gossip.gossip_failures import GossipFailureHandler
 from goco_mpi.run.gossip.held_out_score import tested, with_test_score
 from goco_mpi.run.gossip.loss_measures import gradient_dissimilarity, largest_curvature
 from goco_mpi.run.gossip.vector_checkpoints import VectorCheckpoints
@@ -64,6 +67,25 @@ if TYPE_CHECKING:
     from goco_mpi.core.methods.preconditioned import Preconditioned
     from goco_mpi.linear.problem import Problem
     from goco_mpi.run.gossip.tolerance_check import ToleranceCheck
+
+
+class GossipFailureHandler(RankFailureHandler):
+    """Also gives the rank its new encoding weights, with the shorter steps that they need.
+
+    A method that conserves a sum loses a part of it with the rank, and an agreed restart would wait for the slowest. So
+    each rank restarts alone, and only uses messages whose sender knows of as many failures. No edges are added, as
+    exponential graphs stay connected. A replay would need all received vectors.
+    """
+
+    def _adapt(self, rank: Rounds, survivors: Survivors) -> None:
+        assert isinstance(rank, RankRounds)
+        worker = rank.context.worker
+        weights = survivors.weights[worker, self._layout.placement.shards_of(worker)]
+        if not np.array_equal(weights, self._local.weights):
+            rank.encoding = Encoding(weights)
+        if self._layout.config.method.learning_rate is None:
+            rank.step_scale = survivors.step_scale
+        rank.remove_failed(survivors.alive)
 
 
 class GossipEngine(Engine):

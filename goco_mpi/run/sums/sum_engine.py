@@ -3,6 +3,7 @@
 import dataclasses
 import math
 import time
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast, override
@@ -14,9 +15,10 @@ from goco_mpi.exact_sums.driver import SumDriver
 from goco_mpi.exact_sums.rules.sum_rounds import SumRounds
 from goco_mpi.linear.covariance import Covariance
 from goco_mpi.linear.objectives.features import nbytes
-from goco_mpi.linear.solvers.solver_run import SolverRun
+from goco_mpi.linear.solvers.solver_run import Moment, SolverRun
 from goco_mpi.mpi.membership.large_messages import broadcast
 from goco_mpi.mpi.process.start import MPI
+from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.actions import ComputePiece
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
@@ -112,8 +114,6 @@ class SumEngine(Engine):
         session, rank, config = self.session, self.rank, self.config
         ends = gather_ends(session, rank)
         if was_in_slices := any(end.lag for end in ends):
-            from goco_mpi.run.sums.last_point import join_last_point  # most runs end with whole parameters
-
             join_last_point(session, rank.computation)
             ends = gather_ends(session, rank)
         check_ends(self, ends)
@@ -217,3 +217,25 @@ def _join_intervals(config: RunConfig, has_checkpoints: bool) -> list[int]:
     """Return the numbers of rounds after which a solver in slices joins its parameters."""
     of_checkpoints = join_intervals(periods_of(config)) if has_checkpoints else ()
     return [every for every in (config.record.every, *of_checkpoints) if every is not None]
+
+
+def join_last_point(session: Session, run: SolverRun) -> None:
+    """Give the newest point of which all slices are left to the ranks that have reached it. Collective.
+
+    Nothing changes if a rank has newer parameters, or if the slices have been lost with failed ranks.
+    """
+    comm = session.comm
+    offers = comm.allgather((run.team, list(run.unjoined), run.joined_at))
+    holders: dict[Moment, dict[int, int]] = defaultdict(dict)
+    for rank, (team, moments, _) in enumerate(offers):
+        for moment in moments:
+            holders[moment].setdefault(team.part, rank)
+    n_parts, joined_at = max(team.n_parts for team, *_ in offers), max(n_sums for *_, n_sums in offers)
+    complete = [moment for moment, ranks in holders.items() if len(ranks) == n_parts and moment[0] > joined_at]
+    if not complete:
+        return
+    moment = max(complete)
+    own = run.own_slice(moment) if moment in run.unjoined else None
+    parts = [broadcast(comm, own, rank) for _, rank in sorted(holders[moment].items())]
+    if own is not None:
+        run.join(moment, parts)

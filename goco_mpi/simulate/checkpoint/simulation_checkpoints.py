@@ -18,7 +18,7 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 from goco_mpi.data.own_model.own_problem import OwnProblem
 from goco_mpi.data.problem import PooledProblem
@@ -121,12 +121,12 @@ class DirectoryCheckpoints(Checkpoints):
         self._schedule(self.continuation.round)
         return saved
 
+    @override
     def during_rounds(self) -> DelayedSignals:
-        """See `Checkpoints`."""
         return self._signals
 
+    @override
     def needs_last(self) -> bool:
-        """See `Checkpoints`."""
         return time.monotonic() - self._began_s >= self._min_work_s
 
     def offer(self, round_: int, content: Content, is_last: bool = False) -> None:

@@ -18,7 +18,7 @@ from goco_mpi.config.keys import value_of
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.schema import NODE_KEYS, PlacementConfig, RecordConfig, RunConfig, StopConfig
 from goco_mpi.config.size_limits import MAX_SIMULATED_RANKS
-from goco_mpi.core import survival_odds
+from goco_mpi.core import survivors
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.exchange.messages import HEADER_SIZE
 from goco_mpi.core.methods import method_class
@@ -136,8 +136,8 @@ class Planner:
             allreduce=allreduce,
             uncoded=uncoded,
             lbfgs=lbfgs,
-            tolerated_failures=survival_odds.tolerated_failures(layout.placement),
-            loss_probability={rho: survival_odds.loss_probability(layout.placement, rho) for rho in FAILURE_RATES},
+            tolerated_failures=survivors.tolerated_failures(layout.placement),
+            loss_probability={rho: survivors.loss_probability(layout.placement, rho) for rho in FAILURE_RATES},
             n_shards=layout.placement.n_shards,
             gradient_dissimilarity=self._problem.gradient_dissimilarity(),
             message_share=self._message_share(),

@@ -1,13 +1,23 @@
-"""Decide the experiment of a member when it runs. Members with equal data, model and seed share their decisions."""
+"""Decide the experiment of a member when it runs, and check that the models of finished members are unchanged.
 
+Members with equal data, model and seed share their decisions.
+"""
+
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from goco_mpi.config.compatibility import with_rates
+from goco_mpi.config.compatibility import with_ranks, with_rates
 from goco_mpi.config.keys import value_of
 from goco_mpi.config.schema import RunConfig, replace
 from goco_mpi.data.decisions import Decisions, decide, key_of
+from goco_mpi.data.own_model.own_problem import OwnProblem
+from goco_mpi.data.own_model.sketches import difference
+from goco_mpi.errors import InputError
+from goco_mpi.record.data_identity import DataIdentity, identity_in
 from goco_mpi.record.resumed_experiment import with_recorded_decisions
+from goco_mpi.record.run_directory import RunRecord
+from goco_mpi.simulate.sweeps.sweep_file import Member
 
 
 class MemberDecisions:
@@ -52,3 +62,19 @@ def for_all_members(notice: str) -> tuple[str, str]:
     if key_of(notice) == "model.l2":
         return "model.l2", f"{notice} Members with another seed, model or data get their own."
     return notice, notice
+
+
+def check_same_models(finished: Iterable[tuple[Member, RunRecord]]) -> None:
+    """Build each different model of some members again, and raise an `InputError` if it is not the recorded one."""
+    built: dict[str, DataIdentity] = {}
+    for member, record in finished:
+        if member.config is None or not member.config.model.is_own or (before := identity_in(record.run)) is None:
+            continue
+        config = with_ranks(member.config, member.workers)
+        if (key := repr((config.model, config.data, config.seed))) not in built:
+            built[key] = OwnProblem(config).identity
+        if subject := difference(before, built[key]):
+            raise InputError(
+                f"{config.model.kind!r} builds another model than in the run {str(record.path)!r}: {subject} differ. "
+                "Restore its data, or choose another --out."
+            )

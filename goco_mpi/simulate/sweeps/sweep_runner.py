@@ -38,8 +38,7 @@ from goco_mpi.simulate.checkpoint.resume import SimulationJob, checkpoints_to_re
 from goco_mpi.simulate.checkpoint.simulation_checkpoints import DirectoryCheckpoints
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
-from goco_mpi.simulate.sweeps.member_decisions import MemberDecisions, for_all_members
-from goco_mpi.simulate.sweeps.same_models import check_same_models
+from goco_mpi.simulate.sweeps.member_decisions import MemberDecisions, check_same_models, for_all_members
 from goco_mpi.simulate.sweeps.sweep_directory import has_members, run_directory, scaling_sizes
 from goco_mpi.simulate.sweeps.sweep_file import DONE, FAILED, MISSING, OWN_COLUMNS, RESULTS, Member, Sweep, text
 from goco_mpi.simulate.sweeps.sweep_member import checked_experiment_path, write_experiment
