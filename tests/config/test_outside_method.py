@@ -30,6 +30,11 @@ class Own(Bare):
     matrix_form = StackedGoco
 
 
+class Ending(Descent):
+    def end_reason(self, state):
+        return "no_progress"
+
+
 class HalvedOptions(GossipOptions, frozen=True):
     times: int = 1
 
@@ -82,6 +87,7 @@ def own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
 @pytest.mark.parametrize(
     ("kind", "words"),
     [
+        ("my_methods:Ending", "defines end_reason, which the rounds do not call.*Observer"),
         ("nowhere_at_all:X", "cannot be imported: ModuleNotFoundError.*PYTHONPATH"),
         ("my_broken_methods:X", "cannot be imported: ZeroDivisionError"),
         ("my_methods:Missing", "cannot be imported: AttributeError"),

@@ -19,6 +19,8 @@ SHARED = ("adaptive_weights", "averaged", "base", "master", "options", "precondi
 """The files of this folder that are no methods."""
 ELSEWHERE = {"goco_exact": "goco_mpi.core.exact_goco.method", "lbfgs": "goco_mpi.core.exact_solver"}
 """The modules of the values of ``method.kind`` that have their own interface in place of `Method`."""
+NOT_CALLED = ("end_reason", "hops", "message_size_in", "relay")
+"""Functions of `Method` in 0.6.0. A method that needs one would otherwise give another result without a notice."""
 
 
 @functools.cache
@@ -71,6 +73,11 @@ def method_class(kind: str) -> type[Algorithm]:
         raise InputError(
             f"method.kind = {kind!r} must be a class derived from goco_mpi.core.methods.Method, with "
             f"exchange = 'gossip'. Got {found!r}."
+        )
+    if separator and (ignored := [name for name in NOT_CALLED if hasattr(found, name)]):
+        raise InputError(
+            f"method.kind = {kind!r} defines {ignored[0]}, which the rounds do not call. Override message_size for the "
+            "length of a message, and end a run from an Observer. See Method for its functions."
         )
     return found
 
