@@ -91,7 +91,8 @@ class EpochProgress:
     def __init__(self, size: int, n_ranks: int, n_samples: int) -> None:
         self._size, self._n_ranks, self.n_samples, self.counts_epochs = size, n_ranks, n_samples, False
         self._batches: PassBatches | None = None
-        self._n_samples_before = self._n_passes = self._n_backwards = self._n_reported = 0
+        self._n_samples_before = self._n_backwards = self._n_reported = 0
+        self._n_passes = n_samples // size
 
     def use(self, batches: PassBatches, n_prefetched: int) -> None:
         """Note a backward pass of this rank."""

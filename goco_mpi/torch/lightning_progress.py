@@ -57,7 +57,7 @@ class LightningProgress:
     def loop_place(self) -> LoopPlace | None:
         """Return the progress that schedules follow, in batches of all ranks; None if the trainer counts steps."""
         trainer = self._trainer
-        if self._n_batches_before is None or trainer.max_steps != -1:
+        if self._n_batches_before is None or trainer.max_steps != -1 or not self.is_in_batch:
             return None
         n_before = max(trainer.current_epoch * trainer.num_training_batches, self._n_batches_before)
         return LoopPlace(
@@ -66,7 +66,7 @@ class LightningProgress:
             epoch_samples=trainer.num_training_batches,
             epoch_batches=trainer.num_training_batches,
             n_epochs=trainer.max_epochs if trainer.max_epochs > 0 else None,
-            n_passes=trainer.current_epoch,
+            n_passes=trainer.current_epoch + 1,
             n_batches=self._n_batches - n_before,
             n_backwards=self._n_batches,
         )

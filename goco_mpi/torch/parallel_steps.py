@@ -344,6 +344,7 @@ class ParallelSteps:
 
     def finish(self) -> None:
         """Wait for all ranks, give them the same state, and remove the hooks. Collective."""
+        self.schedules.complete()
         self.abandon()
         went_on = self._is_settled
         for sibling in self.siblings:

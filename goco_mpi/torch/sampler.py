@@ -175,8 +175,18 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
     @property
     def _n_finished(self) -> int:
         """Number of epochs that are over. An epoch that the loader has prefetched whole lacks a slow rank's samples."""
-        is_complete = self._training is not None and self._training.is_complete
+        is_complete = self._training is not None and self._training.is_complete and not self._repeats_epoch
         return max(int(self.seen.sum()) // self._size, self._n_ended, self._epoch + 1 if is_complete else 0)
+
+    @property
+    def _repeats_epoch(self) -> bool:
+        """Whether this rank has come late into the last epoch, with the prefetched end of an earlier one.
+
+        It must then draw again, as the end of its loop would end the training of all ranks.
+        """
+        if self._training is None or self._epoch + 1 != self._n_epochs or self._training.batches.ended_epoch is None:
+            return False
+        return bool(self._training.batches.ended_epoch < self._epoch and self.seen.sum() < self._n_epochs * self._size)
 
     @property
     def is_even(self) -> bool:
@@ -302,7 +312,8 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         is_broken_off = self._training is not None and not (self._training.is_open or self._training.is_complete)
         if is_broken_off or not self.ends_epochs:
             return None
-        return self.progress.place(self._epoch, self._n_epochs, self._counts_epochs)
+        place = self.progress.place(self._epoch, self._n_epochs, self._counts_epochs)
+        return None if place is None else place._replace(is_repeated=self._repeats_epoch)
 
     def use_drawn(self) -> None:
         """Note that a ``backward()`` uses the samples that were drawn last."""

@@ -72,6 +72,13 @@ class ScheduleHooks:
         else:
             pace.advance(schedule, step, place)
 
+    def complete(self) -> None:
+        """Make the steps that are due at the end of the loop."""
+        if not self.is_stopped and (place := self.place()) is not None:
+            with _unhooked():
+                for key, schedule in list(self._schedules.items()):
+                    self._paces[key].complete(schedule, schedule.step, place)
+
     def _key_of(self, schedule: Any) -> Key:
         for key, known in self._schedules.items():
             if known is schedule:

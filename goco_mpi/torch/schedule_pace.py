@@ -6,6 +6,7 @@ steps if ranks are late, and its last batch is always full. So the number of cal
 
 import math
 import statistics
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from fractions import Fraction
@@ -37,7 +38,10 @@ class LoopPlace(NamedTuple):
     n_epochs : int or None
         The epochs of the whole training, if the loop states them.
     n_passes, n_batches, n_backwards : int
-        The passes that this rank has begun, its batches in the present one, and all its backward passes.
+        The passes that this rank has begun, counting each epoch before a resume as one; its batches in the present
+        pass; and all its backward passes.
+    is_repeated : bool
+        Whether the loop will get the same epoch again after this pass.
     """
 
     n_samples: int
@@ -48,6 +52,7 @@ class LoopPlace(NamedTuple):
     n_passes: int
     n_batches: int
     n_backwards: int
+    is_repeated: bool = False
 
 
 @dataclass(frozen=True)
@@ -133,16 +138,18 @@ class SchedulePace:
         plan, is_resumed = calls.plan, calls.n_steps_before > 0 and place.n_samples_before > 0
         if is_resumed and place is calls.first and place.n_samples % place.epoch_samples and place.n_batches:
             plan = _plan(schedule, replace(calls, intervals=(place.n_batches,)))  # until a second call confirms it
-        if plan is None:
+        if plan is not None:
+            _step_to(place, plan, schedule, step)
+        elif not place.is_repeated:
             step()
+
+    def complete(self, schedule: Any, step: Callable[[], object], place: LoopPlace) -> None:
+        """Make the steps that are due at the end of a loop, whose last batches may have been too few for a call."""
+        calls, last = self.calls, self._last
+        if calls is None or calls.plan is None or last is None:
             return
-        n_due = plan.steps_at(place.n_samples, place.epoch_samples)
-        if isinstance(schedule, lr_scheduler.OneCycleLR):  # which raises an error beyond its end
-            n_due = min(n_due, schedule.total_steps)
-        elif type(schedule) is lr_scheduler.LambdaLR and steps_of(schedule) > n_due + MAX_STEPS_OFF:
-            schedule.last_epoch = n_due - 1  # a resumed program has planned its function for a shorter loader
-        for _ in range(n_due - steps_of(schedule)):
-            step()
+        if last.n_passes == place.n_passes and place.n_batches - last.n_batches <= calls.period:  # it is still in use
+            _step_to(place, calls.plan, schedule, step)
 
     def _with_call(self, schedule: Any, place: LoopPlace) -> Calls:
         before, last = self.calls or Calls(place, steps_of(schedule)), self._last
@@ -163,6 +170,25 @@ class SchedulePace:
         elif calls.plan is not None and (calls.period, calls.has_last_batch) == (before.period, before.has_last_batch):
             return calls
         return replace(calls, plan=_plan(schedule, calls))
+
+
+def _step_to(place: LoopPlace, plan: Plan, schedule: Any, step: Callable[[], object]) -> None:
+    n_due = min(plan.steps_at(place.n_samples, place.epoch_samples), _limit(schedule, plan, place))
+    if type(schedule) is lr_scheduler.LambdaLR and steps_of(schedule) > n_due + MAX_STEPS_OFF:
+        schedule.last_epoch = n_due - 1  # a resumed program has planned its function for a shorter loader
+    for _ in range(n_due - steps_of(schedule)):
+        step()
+
+
+def _limit(schedule: Any, plan: Plan, place: LoopPlace) -> int:
+    """Return the step at which a schedule must stay.
+
+    A loop over ``range(epochs)`` makes further epochs if all its ranks have missed the end of one.
+    """
+    for epochs in range(place.n_passes, place.n_samples // place.epoch_samples + 1) if place.n_epochs is None else ():
+        if ends_at(schedule, end := plan.steps_at(epochs * place.epoch_samples, place.epoch_samples)):
+            return end
+    return schedule.total_steps if isinstance(schedule, lr_scheduler.OneCycleLR) else sys.maxsize  # it would raise
 
 
 def _plan(schedule: Any, calls: Calls) -> Plan:
