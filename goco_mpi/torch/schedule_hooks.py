@@ -16,7 +16,7 @@ import torch
 from torch.optim.lr_scheduler import LRScheduler
 
 from goco_mpi.torch.loop_hooks import untraced
-from goco_mpi.torch.schedule_ends import steps_of
+from goco_mpi.torch.schedule_ends import stated_end, steps_of
 from goco_mpi.torch.schedule_pace import Calls, LoopPlace, SchedulePace
 
 Key = tuple[int, str, int]
@@ -50,6 +50,7 @@ class ScheduleHooks:
         self._schedules: weakref.WeakValueDictionary[Key, Any] = weakref.WeakValueDictionary()
         self._paces: dict[Key, SchedulePace] = {}
         self._received: SchedulesState = {}
+        self._undone: dict[Key, tuple[Any, dict[str, Any]]] = {}
         _active.append(self)
         _replace_steps(LRScheduler)
 
@@ -63,17 +64,21 @@ class ScheduleHooks:
 
     def call(self, schedule: Any, step: Callable[[], object]) -> None:
         """Handle a call of a schedule. The function ``step`` makes one of its steps."""
-        pace = self._paces[self._key_of(schedule)]
+        key = self._key_of(schedule)
         self._catch_up()
-        if self.is_stopped and pace.is_paced:
-            return
-        if (place := self.place()) is None:
+        if self.is_stopped:  # a loop over the steps of the schedule must still end; `complete` undoes them
+            self._undone.setdefault(key, (schedule, schedule.state_dict()))
+            if steps_of(schedule) != stated_end(schedule):
+                step()
+        elif (place := self.place()) is None:
             step()
         else:
-            pace.advance(schedule, step, place)
+            self._paces[key].advance(schedule, step, place)
 
     def complete(self) -> None:
-        """Make the steps that are due at the end of the loop."""
+        """Make the steps that are due at the end of the loop, and undo those that came after it."""
+        for schedule, state in self._undone.values():
+            schedule.load_state_dict(state)
         if not self.is_stopped and (place := self.place()) is not None:
             with _unhooked():
                 for key, schedule in list(self._schedules.items()):

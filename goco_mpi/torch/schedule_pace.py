@@ -127,11 +127,6 @@ class SchedulePace:
         self.calls: Calls | None = None
         self._last: LoopPlace | None = None
 
-    @property
-    def is_paced(self) -> bool:
-        """Whether the schedule follows the samples."""
-        return self.calls is not None and self.calls.plan is not None
-
     def advance(self, schedule: Any, step: Callable[[], object], place: LoopPlace) -> None:
         """Handle a call of a schedule. The function ``step`` makes one of its steps."""
         self.calls = calls = self._with_call(schedule, place)
