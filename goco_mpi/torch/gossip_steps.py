@@ -258,6 +258,7 @@ class GossipSteps:
         """Wait for all ranks, give them the mean of their parameters, and remove the hooks. Collective."""
         session, notes, rounds = self._session, self._notes, self._rounds
         self._hooks.remove()
+        self._schedules.complete()
         self._schedules.remove()
         self._restore_settings()
         own = RankEnd(
