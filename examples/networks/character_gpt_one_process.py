@@ -58,7 +58,7 @@ scheduler = torch.optim.lr_scheduler.LinearLR(optimizer, 1.0, 0.02, total_iters=
 
 begin = time.perf_counter()
 batches = (batch for _ in range(math.ceil(options.epochs)) for (batch,) in loader)
-for batch in itertools.islice(batches, n_steps):
+for batch in itertools.takewhile(lambda _: scheduler.last_epoch < n_steps, batches):
     optimizer.zero_grad()
     loss(model, batch).backward()
     nn.utils.clip_grad_norm_(model.parameters(), 1.0)

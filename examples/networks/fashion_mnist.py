@@ -50,7 +50,7 @@ scheduler = torch.optim.lr_scheduler.LinearLR(optimizer, 1.0, 0.02, total_iters=
 parallel = goco.DataParallel(model, optimizer, scheduler, loader.sampler)
 
 begin = time.perf_counter()
-for _ in loader.sampler.epochs(options.epochs):
+for _ in range(options.epochs):
     for inputs, labels in loader:
         optimizer.zero_grad()
         nn.functional.cross_entropy(model(inputs), labels).backward()
