@@ -165,6 +165,7 @@ soak.gossip = tests/soaks/soak.py --mpiexec '$(MPIEXEC)'
 soak.sums = tests/soaks/soak_sums.py $(KILLS) --mpiexec '$(MPIEXEC)'
 soak.loading = tests/soaks/soak_loading.py $(KILLS) --mpiexec '$(MPIEXEC)'
 soak.means = tests/soaks/soak_means.py $(KILLS) --mpiexec '$(MPIEXEC)'
+soak.loops = tests/soaks/soak_loops.py --mpiexec '$(MPIEXEC)'
 soak.endings = tests/soaks/soak_endings.py --mpiexec '$(MPIEXEC)'
 soak.hosts = tests/soaks/soak_hosts.py --mpiexec '$(MPIEXEC)'
 soak.groups = tests/soaks/soak_groups.py
@@ -174,7 +175,7 @@ soak.schedules = tests/soaks/soak_schedules.py
 soak.mixed = tests/soaks/mixed_fits.py --mpiexec '$(MPIEXEC)'
 soak.histories = tests/soaks/soak_histories.py --mpiexec '$(MPIEXEC)'
 SOAKS := $(sort $(patsubst soak.%,%,$(filter soak.%,$(.VARIABLES))))
-soak: $(READY)  ## ten minutes of random runs with slow and frozen ranks: SOAK=gossip, sums and others
+soak: $(READY) $(if $(filter loops,$(SOAK)),setup-torch)  ## ten minutes of random runs with slow and frozen ranks: SOAK=gossip, sums and others
 	$(if $(filter schedules sweep network,$(SOAK)),OMP_NUM_THREADS=1 )$(BIN)/python \
 	  $(or $(soak.$(SOAK)),$(error SOAK must be one of: $(SOAKS))) $(MINUTES:%=--minutes=%) $(RUNS:%=--runs=%) $(ARGS)
 

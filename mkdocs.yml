@@ -53,6 +53,7 @@ nav:
       - index.md
       - GOCO:
           - The idea and a round: gossip.md
+          - In a PyTorch loop: torch-goco.md
           - A model of your own: own-model.md
           - Straggler and scaling studies: studies.md
       - With a file:

@@ -163,10 +163,10 @@ def one_peer(n_workers: int) -> Schedule:
 
 
 def groups(n_workers: int, size: int) -> Schedule:
-    """Return the schedule in which groups of up to ``size`` workers average, with other members in each round.
+    """Return the schedule in which groups of about ``size`` workers average, with other members in each round.
 
     In successive rounds the numbers of the members are 1, ``size``, ``size`` squared, ... apart. On size^k workers,
-    k rounds give every worker the exact mean.
+    k rounds give every worker the exact mean. No worker is alone in a round, and the others stay connected without it.
 
     Examples
     --------
@@ -174,9 +174,10 @@ def groups(n_workers: int, size: int) -> Schedule:
     [[(0, 1), (2, 3)], [(0, 2), (1, 3)]]
     """
     rounds: list[Links] = []
+    n_groups = min(math.ceil(n_workers / size), n_workers // 2)
     while (stride := size ** len(rounds)) < n_workers:
         order = np.argsort(np.arange(n_workers) % stride, kind="stable")
-        parts = [part.tolist() for part in np.array_split(order, math.ceil(n_workers / size))]
+        parts = [part.tolist() for part in np.array_split(order, n_groups)]
         rounds.append({(i, j): 1.0 / len(part) for part in parts for i, j in itertools.permutations(part, 2)})
     return Schedule(n_workers, tuple(rounds) or ({},))
 

@@ -140,7 +140,8 @@ class DataParallel:
     def step(self) -> int:
         """Number of steps that the ranks have made together; with ``goco``, those of the rank that has made the most.
 
-        Between `finished` and `finish` it also counts the steps without an effect, so that a loop over it ends.
+        If a schedule advances by the samples, so does this number. It may then stay the same in a step that lacks
+        ranks. Between `finished` and `finish` it also counts the steps without an effect, so that a loop over it ends.
         """
         return self._steps.step
 

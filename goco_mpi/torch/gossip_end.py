@@ -1,7 +1,6 @@
 """Give all ranks one state at the end of gossip: the mean of the parameters, and everything else from one rank."""
 
 from collections.abc import Iterator, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
@@ -69,31 +68,23 @@ def end_equal(
     state: TrainingState,
     parameters: Sequence[torch.Tensor],
     statistics: RunningStatistics,
-    own: RankEnd,
+    ends: Sequence[RankEnd],
     max_delay: int,
-) -> int:
-    """Give all ranks the same state, and return their last round. Collective; repeated if ranks are lost meanwhile."""
+) -> None:
+    """Give all ranks the same state. Collective."""
+    source, counted = choose_ranks(ends, max_delay)
 
-    def mean(values: NDArray[np.float64], counts: bool, n_counted: int) -> NDArray[np.float64]:
+    def mean(values: NDArray[np.float64]) -> NDArray[np.float64]:
         total = np.empty_like(values)
-        session.comm.Allreduce(values if counts else np.zeros_like(values), total)
-        return total / n_counted
+        session.comm.Allreduce(values if session.rank in counted else np.zeros_like(values), total)
+        return total / len(counted)
 
-    def agree() -> int:
-        ends: list[RankEnd] = session.comm.allgather(own)
-        source, counted = choose_ranks(ends, max_delay)
-        of_counted = partial(mean, counts=session.rank in counted, n_counted=len(counted))
-        for batch in _in_batches(parameters):
-            values = torch.cat([one.reshape(-1).to("cpu", torch.float64) for one in batch]).numpy()
-            parts = torch.from_numpy(of_counted(values)).split([one.numel() for one in batch])
-            for one, part in zip(batch, parts, strict=True):
-                one.copy_(part.view(one.shape))
-        last_round = max(end.round for end in ends)
-        statistics.average(last_round, of_counted)
-        make_equal(session, state, (session.rank == source,))
-        return last_round
-
-    return session.together(agree)
+    for batch in _in_batches(parameters):
+        values = torch.cat([one.reshape(-1).to("cpu", torch.float64) for one in batch]).numpy()
+        for one, part in zip(batch, torch.from_numpy(mean(values)).split([one.numel() for one in batch]), strict=True):
+            one.copy_(part.view(one.shape))
+    statistics.average(max(end.round for end in ends), mean)
+    make_equal(session, state, (session.rank == source,))
 
 
 def _in_batches(parameters: Sequence[torch.Tensor]) -> Iterator[list[torch.Tensor]]:

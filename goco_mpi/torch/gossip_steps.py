@@ -41,7 +41,7 @@ from goco_mpi.torch.step_gain import StepGain
 from goco_mpi.torch.training_state import TrainingState
 
 MAX_BYTES_IN_FOURS = 4 << 20
-"""Size of a message up to which four ranks average in a round, and not two. That sends three times as much."""
+"""Size of a message up to which more than four ranks average in fours. Pairs learn less, but send a third."""
 MAX_UNSEEN_UPDATES = 20
 """Backward passes with changed parameters, before any ``optimizer.step()``, after which a loop is refused."""
 MAX_STEP_LAG = 3
@@ -55,7 +55,7 @@ class GossipSteps:
     Attributes
     ----------
     step : int
-        The steps of the rank that has made the most.
+        The steps of the rank that has made the most; their mean over all ranks if a schedule follows the samples.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class GossipSteps:
         exit_after_signal()
         self._gain = StepGain(self._mixed, session.size)
         method = ParameterGossip(self._mixed, self._gain, bfloat16)
-        schedule = groups(session.size, 4 if method.n_bytes <= MAX_BYTES_IN_FOURS else 2)
+        schedule = groups(session.size, 4 if session.size > 4 and method.n_bytes <= MAX_BYTES_IN_FOURS else 2)
         self._max_delay = MIN_GAP + 2 * len(schedule.rounds)
         self._best = [one for one in state.followers if isinstance(one, BestModel)]
         self._notes = RankNotes(
@@ -150,7 +150,7 @@ class GossipSteps:
         """Note the samples of a batch. Refuse a loop that changes its parameters itself, as no round would end."""
         for sampler in self._samplers:
             sampler.backward_begins()
-        if not self.step:
+        if not self._notes.n_own_steps:
             self._fingerprints.add(tensor_bytes.fingerprint(self._mixed, 0))
             self._refuse_own_updates(MAX_UNSEEN_UPDATES)
 
@@ -198,7 +198,7 @@ class GossipSteps:
         self._ender, self._stepped = optimizer, set()
         if not self.is_stopped:
             self._exchange()
-        lag = self._notes.most_steps - self.step
+        lag = self._known_step() - self.step
         self.step += 1 if self.is_stopped or 0 < lag <= MAX_STEP_LAG else max(lag, 0)
         if self.is_stopped:
             self._schedules.is_stopped = True
@@ -206,6 +206,9 @@ class GossipSteps:
                 sampler.end()
 
     # --- one step ---
+
+    def _known_step(self) -> int:
+        return self._notes.mean_steps if self._schedules.follow_samples else self._notes.most_steps
 
     def _ends_round(self, optimizer: torch.optim.Optimizer) -> bool:
         """Return whether a round ends with this step. Of several optimizers, that is the one with the most steps."""
@@ -270,25 +273,33 @@ class GossipSteps:
             is_coming_back=rounds.is_coming_back,
         )
         rounds.close()
-        for note in session.together(lambda: session.comm.allgather(notes.own_note())):
-            notes.table.post(*note)
-        notes.read(notes.table.entries)
-        self.step = notes.most_steps
-        last_round = end_equal(session, self._state, self._mixed, self._statistics, own, self._max_delay)
-        rounds.agree_on_round(last_round)
-        for best in self._best:
-            forget_given(best)  # the ranks have given the losses of different models
-            session.together(partial(share_best, session, best, 0))
+        session.together(partial(self._agree, own))
+        self.step = self._known_step()
         if self._files is not None:
             self._files.finish()
         self._warn_of_lost_samples()
         for sampler in self._samplers:
             sampler.detach()
-        if not self.step:
+        if not notes.most_steps:
             self._refuse_own_updates(1)
 
+    def _agree(self, own: RankEnd) -> None:
+        """Give all ranks the same state. Collective; it is repeated if ranks are lost meanwhile."""
+        session, notes = self._session, self._notes
+        ends, last_notes = zip(*session.comm.allgather((own, notes.own_note())), strict=True)
+        for note in last_notes:
+            notes.table.post(*note)
+        notes.read(notes.table.entries)
+        self._rounds.agree_on_round(max(end.round for end in ends))
+        end_equal(session, self._state, self._mixed, self._statistics, ends, self._max_delay)
+        for best in self._best:
+            forget_given(best)  # the ranks have given the losses of different models
+            share_best(session, best, 0)
+
     def _warn_of_lost_samples(self) -> None:
-        if not self._samplers and (text := low_count_text(self._session.rank, self._notes.n_own_steps, self.step)):
+        if not self._samplers and (
+            text := low_count_text(self._session.rank, self._notes.n_own_steps, self._notes.most_steps)
+        ):
             say(f"{text}. Any data that only this rank draws have too little weight. Use goco_mpi.torch.Sampler.")
         if self._session.root and not all(sampler.is_even for sampler in self._samplers):
             say("some samples have too little weight, as all their holders were slow. Raise replicas of the Sampler.")

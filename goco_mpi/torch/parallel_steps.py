@@ -35,6 +35,18 @@ UNEVEN_SHARDS = "Some samples have too little weight in the result. Raise replic
 NO_SAMPLER = "Any data that only this rank draws have too little weight. Use goco_mpi.torch.Sampler, or wait=True."
 
 
+class _MissedGradients:
+    """The number of gradients that steps have lacked, as a follower that a late rank receives."""
+
+    n_gradients = 0
+
+    def state_dict(self) -> int:
+        return self.n_gradients
+
+    def load_state_dict(self, state: int) -> None:
+        self.n_gradients = state
+
+
 class ParallelSteps:
     """Averages the gradients at the end of each backward pass, and keeps the state of all ranks equal.
 
@@ -69,8 +81,9 @@ class ParallelSteps:
         self._protocol, self._trained = means.protocol, state.trained
         self._gradients = ModuleGradients(module, self._trained)
         self._pattern = loop_pattern.LoopPattern(self._trained, state.followers)
+        self._missed = _MissedGradients()
         self.schedules = ScheduleHooks(self._trained.optimizers, self._loop_place)
-        state.followers += [self._gradients, self._pattern, self.schedules]
+        state.followers += [self._gradients, self._pattern, self.schedules, self._missed]
         self._best = [one for one in state.followers if isinstance(one, BestModel)]
         for best in self._best:
             forget_given(best)
@@ -88,8 +101,11 @@ class ParallelSteps:
 
     @property
     def step(self) -> int:
-        """Number of steps that the ranks have made together, and of those without an effect."""
-        return self.means.step + self.n_void
+        """Number of steps that the ranks have made together, and of those without an effect.
+
+        A schedule that follows the samples advances less in a step that lacks ranks. This number then does so too.
+        """
+        return self.means.step - self._missed.n_gradients // self._session.size + self.n_void
 
     @property
     def leader(self) -> int:
@@ -298,6 +314,8 @@ class ParallelSteps:
         self._gradients.write_means(dense, [note.sparse for note in counted])
         self.logged.read([note.values for note in counted])
         self._statistics.count(self.means.step)
+        if self.schedules.follow_samples:
+            self._missed.n_gradients += self._session.size - len(counted)
         for number, sampler in enumerate(self._samplers):
             for rank in self._protocol.counted:
                 sampler.count(rank, notes[rank].samples[number])

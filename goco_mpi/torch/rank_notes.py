@@ -111,6 +111,11 @@ class RankNotes:
         """Number of steps of the rank that has made the most."""
         return int(self._view[STEPS].max())
 
+    @property
+    def mean_steps(self) -> int:
+        """Number of steps that each rank would have made if all were equally fast."""
+        return int(self._view[STEPS].sum()) // self._n_ranks
+
     def recent(self, row: int = ROUND) -> list[int]:
         """Return the ranks that have made a step in the last rounds; with `TIMELY_ROUND`, one that was in time."""
         rounds = self._view[row]

@@ -62,6 +62,11 @@ class ScheduleHooks:
             kind, step = _originals.popitem()
             kind.step = step  # type: ignore[attr-defined]
 
+    @property
+    def follow_samples(self) -> bool:
+        """Whether some schedule advances by the samples, and not by its calls."""
+        return any(calls is not None and calls.plan is not None for _, calls in self.state_dict().values())
+
     def call(self, schedule: Any, step: Callable[[], object]) -> None:
         """Handle a call of a schedule. The function ``step`` makes one of its steps."""
         key = self._key_of(schedule)

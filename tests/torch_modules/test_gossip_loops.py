@@ -10,6 +10,7 @@ import pytest
 torch = pytest.importorskip("torch", reason="torch is not installed")
 
 from goco_mpi.cli.main import main  # noqa: E402
+from goco_mpi.core.schedule import from_links  # noqa: E402
 from goco_mpi.errors import InputError  # noqa: E402
 from goco_mpi.protocol.deadline import Deadline  # noqa: E402
 from goco_mpi.torch import BestModel, DataParallel, Sampler, gossip_steps  # noqa: E402
@@ -105,7 +106,8 @@ def test_each_rank_steps_and_then_averages_in_its_group(
     session, gossip, no_deadline, monkeypatch, take_step, has_pairs
 ):
     if has_pairs:
-        monkeypatch.setattr(gossip_steps, "MAX_BYTES_IN_FOURS", 0)
+        links = [[(0, other, 0.5), (other, 0, 0.5)] for other in (1, 2)]
+        monkeypatch.setattr(gossip_steps, "groups", lambda *_: from_links(3, links))
 
     def parts():
         module = network()

@@ -171,7 +171,7 @@ def test_a_schedule_ends_as_planned_beside_an_absent_rank(session, kind, is_pass
     loop = Loop(session.comm.plain, kind, **options)
     loop.run(is_passed, absence(session, away, lambda: len(loop.rates) == 1, lambda: loop.sampler.epoch == 3))
     loop.assert_planned_end()
-    assert loop.parallel.step > loop.n_steps
+    assert max(session.comm.allgather(len(loop.rates))) > loop.n_steps
     assert loop.sampler.seen.sum() >= N_EPOCHS * 37 * session.size
     assert all(min(abs(rate - one) for one in loop.planned) < 1e-12 for rate in loop.rates)
     if session.rank == 1 and "num_workers" not in options:
@@ -265,3 +265,29 @@ def test_a_pace_follows_delayed_counts_that_jump(kind):
         optimizer.step()
         pace.advance(schedule, schedule.step, LoopPlace(n_samples, 0, 100, 10, 2, 1, number, number))
         assert schedule.get_last_lr() == [planned[n_samples // 10]]
+
+
+@pytest.mark.usefixtures("short_wait")
+@pytest.mark.medium
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("method", ["partial_mean", "goco"])
+@pytest.mark.parametrize("ends_by_step", [False, True])
+def test_a_loop_that_goes_by_the_step_reaches_the_end_of_its_schedule(session, method, ends_by_step):
+    comm = session.comm.plain
+    sampler = Sampler(range(80 * comm.size), comm=comm)
+    loader = DataLoader(range(80 * comm.size), 4, sampler=sampler)
+    n_steps, calls = N_EPOCHS * len(loader), []
+    model, optimizer, schedule = parts("cosine", n_steps)
+    parallel = DataParallel(model, optimizer, schedule, sampler, method=method, comm=comm)
+    before_batch = absence(session, 2, lambda: len(calls) == 1, lambda: parallel.step >= n_steps - 10)
+    for _ in (batch for _ in sampler.epochs(N_EPOCHS + ends_by_step) for batch in loader):
+        before_batch()
+        model(torch.ones(1)).backward()
+        optimizer.step()
+        if ends_by_step or parallel.step < n_steps:
+            calls.append(schedule.step())
+        if ends_by_step and parallel.step >= n_steps:
+            break
+    parallel.finish()
+    assert optimizer.param_groups[0]["lr"] < 0.01 * 0.1

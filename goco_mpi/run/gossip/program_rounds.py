@@ -37,8 +37,8 @@ from goco_mpi.run.gossip.gossip_transport import FaultTolerantTransport, GossipT
 
 MAX_AGE = 2
 """Rounds after which a message no longer counts. Older parameters would hold a network back."""
-PERIOD_S = 2e-3
-"""Time between two transfers while the program computes."""
+PERIOD_S, SHORT_PERIOD_S, LONG_MESSAGE = 5e-3, 2e-3, 1 << 19
+"""Time between two transfers while the program computes, and that for a message of more than so many numbers."""
 
 
 class ProgramRounds(Observer):
@@ -89,7 +89,9 @@ class ProgramRounds(Observer):
         self._trusted: list[int] = []
         self._actions = self._rounds.run()
         self._gradient = self._until_gradient()
-        self._thread = ProgressThread(self._transport.take_in_all, PERIOD_S).__enter__()
+        self._thread = ProgressThread(
+            self._transport.take_in_all, SHORT_PERIOD_S if size > LONG_MESSAGE else PERIOD_S
+        ).__enter__()
         self._thread.resume()
 
     @property
