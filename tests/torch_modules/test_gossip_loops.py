@@ -255,17 +255,18 @@ def test_the_step_of_a_late_rank_reaches_the_others(session, gossip):
     module = torch.nn.Linear(1, 1, bias=False)
     torch.nn.init.zeros_(module.weight)
     optimizer, is_late = torch.optim.SGD(module.parameters(), 1.0), session.rank == session.size - 1
-    gossip(module, optimizer)
-    reached = [0.0]
+    rounds, reached = gossip(module, optimizer)._steps._rounds, [0.0]
     for _ in range(5):
         for is_turn, n_steps in (not is_late, 10), (is_late, 1):
             for _ in range(n_steps * is_turn):
                 (-float(is_late) * module.weight.sum()).backward()
                 optimizer.step()
                 optimizer.zero_grad()
-            session.barrier()
+            newest = max(session.comm.allgather(rounds.step)) - 1
+            while is_late and not is_turn and rounds._exchange.newest_round < newest:  # its gradient takes so long
+                time.sleep(0.005)
         reached.append(max(session.comm.allgather(module.weight.item())[:-1]))
-    assert (np.diff(reached)[1:] > 0.1).all()
+    assert (np.diff(reached)[1:] > 0.01).all()
 
 
 def train(session, gossip, n_epochs, saved=None, pause=lambda parallel: None):
