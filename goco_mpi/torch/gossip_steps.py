@@ -38,6 +38,7 @@ from goco_mpi.torch.sampler import Sampler
 from goco_mpi.torch.schedule_hooks import ScheduleHooks
 from goco_mpi.torch.schedule_pace import LoopPlace
 from goco_mpi.torch.step_gain import StepGain
+from goco_mpi.torch.trained_parameters import parameters_of
 from goco_mpi.torch.training_state import TrainingState
 
 MAX_BYTES_IN_FOURS = 4 << 20
@@ -84,6 +85,7 @@ class GossipSteps:
             session.rank,
             session.size,
             n_rates=len(self._passed),
+            parameters=self._mixed,
             samplers=samplers,
             best=self._best,
             max_delay=self._max_delay,
@@ -94,6 +96,8 @@ class GossipSteps:
         except InputError:  # on all ranks
             self._rounds.close()
             raise
+        for sampler in samplers:
+            sampler.has_delayed_counts = True
         self._schedules = ScheduleHooks(self._trained.optimizers, self._loop_place)
         state.followers.append(self._schedules)
         self._statistics, self._logged = RunningStatistics(module), LoggedMeans()
@@ -102,7 +106,7 @@ class GossipSteps:
         self._replaced: list[tuple[dict[str, Any], str, Any, Any]] = []
         self._fingerprints: set[int] = set()
         self._values: list[float] = []
-        self._n_catch_ups = self.step = 0
+        self._n_catch_ups = self._round_before = self.step = 0
         self._hooks = LoopHooks(self._trained, self)
 
     def _check(self) -> None:
@@ -242,9 +246,19 @@ class GossipSteps:
         notes.post(rounds.step, is_timely, list(map(_largest_rate, self._passed)), self._values)
         notes.read(rounds.after_step())
         for sampler in self._samplers:
+            if rounds.step > self._round_before + self._max_delay and sampler.skip_missed_epochs():
+                self._thaw_as_others()
             sampler.progress.count(int(sampler.seen.sum()), [sampler.take_progress()])
+        self._round_before = rounds.step
         if self._files is not None:
             self._files.average_ended(counted=True)
+
+    def _thaw_as_others(self) -> None:
+        """Freeze and thaw the parameters as the program has on the other ranks, in the epochs that this one skips."""
+        optimized = {one for optimizer in self._trained.optimizers for one in parameters_of(optimizer)}
+        for parameter, is_trained in zip(self._mixed, self._notes.trainable(), strict=True):
+            if parameter in optimized:
+                parameter.requires_grad_(is_trained)
 
     def _refuse_own_updates(self, n_changes: int) -> None:
         if len(self._fingerprints) > n_changes:

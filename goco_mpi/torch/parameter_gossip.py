@@ -76,8 +76,7 @@ class ParameterGossip(Method[State]):
         if not weights:
             return
         for parameter, rounded, *theirs in zip(self._parameters, sent, *others, strict=True):
-            if parameter.requires_grad:
-                _mix(parameter.data, rounded, theirs, weights)  # a pending backward pass may still use the parameter
+            _mix(parameter.data, rounded, theirs, weights)  # a pending backward pass may still use the parameter
 
     def _parts(self, message: Array) -> tuple[torch.Tensor, list[torch.Tensor]]:
         """Return views of the sample and of the parameters in a message. The transport uses its buffers again."""
@@ -90,11 +89,12 @@ class ParameterGossip(Method[State]):
 
 
 def _mix(own: torch.Tensor, sent: torch.Tensor, others: Sequence[torch.Tensor], weights: Sequence[float]) -> None:
+    """Mix the parameter of the neighbours into this rank's. Equal values, such as frozen ones, stay as they are."""
     if sent.dtype != own.dtype:
-        for other, weight in zip([sent, *others], [-sum(weights), *weights], strict=True):
-            own.add_(other.to(own.device), alpha=weight)
+        for other, weight in zip(others, weights, strict=True):
+            own.add_(other.to(own.device, own.dtype).sub_(sent.to(own.device)), alpha=weight)
         return
     total = max(1.0 - sum(weights), 0.0)
-    for other, weight in zip(others, weights, strict=True):  # a running mean, which leaves equal values as they are
+    for other, weight in zip(others, weights, strict=True):  # a running mean
         total += weight
         own.lerp_(other.to(own.device), weight / total)

@@ -9,6 +9,7 @@ import statistics
 from collections.abc import Sequence
 
 import numpy as np
+import torch
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.latest_values import LatestValues
@@ -30,6 +31,8 @@ class RankNotes:
     rank, n_ranks : int
     n_rates : int
         The optimizers whose learning rates are noted.
+    parameters : sequence of Tensor
+        Those in the messages. The notes say which of them are frozen.
     samplers : sequence of Sampler
     best : sequence of BestModel
     max_delay : int
@@ -47,6 +50,7 @@ class RankNotes:
         n_ranks: int,
         *,
         n_rates: int,
+        parameters: Sequence[torch.Tensor],
         samplers: Sequence[Sampler],
         best: Sequence[BestModel],
         max_delay: int,
@@ -58,10 +62,12 @@ class RankNotes:
             best,
             max_delay,
         )
+        self._parameters = parameters
         of_samplers = (len(one.held_shards) * (2 + PLACES_PER_SHARD * PLACE_SIZE) for one in samplers)
-        ends = itertools.accumulate([n_rates, 2 * len(best), MAX_VALUES, *of_samplers], initial=TIMELY_ROUND + 1)
+        sizes = n_rates, 2 * len(best), MAX_VALUES, math.ceil(len(parameters) / 8), *of_samplers
+        ends = itertools.accumulate(sizes, initial=TIMELY_ROUND + 1)
         rows = list(itertools.starmap(slice, itertools.pairwise(ends)))
-        self._rates, self._losses, self._values, *self._samples = rows
+        self._rates, self._losses, self._values, self._trainable, *self._samples = rows
         self.table = LatestValues(n_ranks, math.nan, width=rows[-1].stop - 1)
         self._view = self.table.entries.copy()
         self._view[: TIMELY_ROUND + 1] = 0.0
@@ -76,6 +82,7 @@ class RankNotes:
         note[self._rates] = rates
         note[self._losses] = [number for one in self._best for number in (one.loss, one.epoch)]
         note[self._values][: len(values)] = values
+        note[self._trainable] = np.packbits([one.requires_grad for one in self._parameters])
         for sampler, drawn, rows in zip(self._samplers, self._drawn, self._samples, strict=True):
             counts, places = sampler.take_report()
             drawn += counts
@@ -133,6 +140,11 @@ class RankNotes:
         rates[self._rank] = own
         known = [rate for rate in rates[self.recent(TIMELY_ROUND)].tolist() if not math.isnan(rate)]
         return statistics.median_low(known or [own])
+
+    def trainable(self) -> list[bool]:
+        """Return which parameters are trained by the rank that has made the most steps."""
+        bits = self._view[self._trainable, self._view[STEPS].argmax()].astype(np.uint8)
+        return [bool(bit) for bit in np.unpackbits(bits, count=len(self._parameters))]
 
     def mean(self, place: int, own: float) -> float:
         """Return the mean of a logged value: this rank's, and the newest ones of the other recent ranks."""

@@ -78,12 +78,16 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         Number of samples of each shard that have counted so far.
     ends_epochs : bool
         If False, the sampler continues until the loop ends the epoch, as Lightning does after ``len(loader)`` batches.
+    has_delayed_counts : bool
+        Whether the samples of other ranks count some steps late, as with gossip. Epochs may then be over before this
+        rank has begun them. Each still gets a pass with a batch, unless `skip_missed_epochs` is called.
     progress : EpochProgress
     has_run_out : bool
         Whether `epochs` has yielded its last epoch.
     """
 
-    _is_between_epochs = False
+    has_delayed_counts = _is_between_epochs = False
+    _n_skipped = 0
     _shards: str | None = None
     _ring: Sequence[int] = ()
     _n_epochs: int | None = None
@@ -138,6 +142,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
 
     def detach(self) -> None:
         """Stop to count samples, as the training has ended. `DataParallel` does that."""
+        self.has_delayed_counts = False
         self._n_ended, self._is_over = self._n_finished, False
         self._is_attached = False
         self._training: _Pass | None = None
@@ -155,7 +160,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         ring = self._ring if self._is_random else ()  # a rank with shards in order may lack the files of other ones
         self._division = SampleDivision(self._size, self._n_ranks, self._replicas, self._seed, self._is_random, ring)
         self.seen = self._division.resume(np.array(self._saved["seen"], dtype=np.float64), self._saved.get("division"))
-        self._n_ended = self._saved.get("epochs", 0)
+        self._n_ended, self._epoch = self._saved.get("epochs", 0), self._n_counted
         self._has_prefetched, self._is_between_epochs = False, "epochs" in self._saved
         self._next_epoch = self._n_plain_passes = self._n_finished
         self._epoch = max(self._next_epoch - 1, 0)
@@ -176,7 +181,25 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
     def _n_finished(self) -> int:
         """Number of epochs that are over. An epoch that the loader has prefetched whole lacks a slow rank's samples."""
         is_complete = self._training is not None and self._training.is_complete and not self._repeats_epoch
-        return max(int(self.seen.sum()) // self._size, self._n_ended, self._epoch + 1 if is_complete else 0)
+        n_counted = min(self._n_counted, self._epoch + 1) if self.has_delayed_counts else self._n_counted
+        return max(n_counted, self._n_ended, self._epoch + 1 if is_complete else 0)
+
+    @property
+    def _n_counted(self) -> int:
+        """Number of whole epochs in the samples of all ranks."""
+        return int(self.seen.sum()) // self._size
+
+    @property
+    def _last_counted(self) -> int:
+        """The last epoch of the loop that the samples of all ranks have completed."""
+        return min(self._n_counted, self._n_epochs or self._n_counted) - 1
+
+    def skip_missed_epochs(self) -> bool:
+        """Let the present pass end the last epoch that the others have completed; return whether it skips any."""
+        if (n_missed := self._last_counted - self._epoch) > 0:
+            self._n_skipped += n_missed
+            self._continue_in(self._last_counted)
+        return n_missed > 0
 
     @property
     def _repeats_epoch(self) -> bool:
@@ -230,7 +253,8 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
 
         It is larger than the variable of the loop if this rank was late, and has joined the others in a later epoch.
         """
-        return self._drawing.epoch if self._drawing is not None and self._drawing.is_open else self._epoch
+        own = self._drawing.epoch if self._drawing is not None and self._drawing.is_open else self._epoch
+        return max(own, self._last_counted) if self.has_delayed_counts else own
 
     def set_epoch(self, epoch: int) -> None:
         """Choose the order of the next pass without `DataParallel`. No loop needs it: each pass has another order."""
@@ -286,7 +310,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
 
     def _is_at_end(self, this: _Pass) -> bool:
         n_beyond, skipped = self.seen.sum() - (this.epoch + 1) * self._size, self._division.skipped
-        if this.n_ahead >= self._length or n_beyond < 0:
+        if this.n_ahead >= self._length or n_beyond < 0 or (self.has_delayed_counts and not this.is_used):
             return this.n_ahead >= self._length
         if skipped is None or skipped[0] != this.epoch or n_beyond >= MAX_EXTENSION * self._size:
             return True
@@ -318,7 +342,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         if is_broken_off or not self.ends_epochs:
             return None
         place = self.progress.place(self._epoch, self._n_epochs, self._counts_epochs)
-        return None if place is None else place._replace(is_repeated=self._repeats_epoch)
+        return None if place is None else place._replace(is_repeated=self._repeats_epoch, n_skipped=self._n_skipped)
 
     def use_drawn(self) -> None:
         """Note that a ``backward()`` uses the samples that were drawn last."""
@@ -401,7 +425,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         self.seen, self._division.places = np.array(state["seen"], dtype=np.float64), {}
         if self._drawing.is_open:
             self.use_drawn()
-            self._continue_in(max(self._epoch, int(self.seen.sum()) // self._size))
+            self._continue_in(max(self._epoch, self._n_counted))
         else:  # the program returns to a checkpoint between two epochs
             self._training = self._drawing = None
             self._continue_from_saved()

@@ -42,6 +42,8 @@ class LoopPlace(NamedTuple):
         pass; and all its backward passes.
     is_repeated : bool
         Whether the loop will get the same epoch again after this pass.
+    n_skipped : int
+        The epochs that this rank has skipped so far, without receiving the schedules of another one.
     """
 
     n_samples: int
@@ -53,6 +55,7 @@ class LoopPlace(NamedTuple):
     n_batches: int
     n_backwards: int
     is_repeated: bool = False
+    n_skipped: int = 0
 
 
 @dataclass(frozen=True)
@@ -116,7 +119,7 @@ class Calls:
 class SchedulePace:
     """Turns each call of one schedule into as many steps as the samples of all ranks have made due, which may be none.
 
-    A schedule that the loop calls once per pass makes one step per call. This class sends no messages.
+    A schedule that the loop calls once per pass makes one step per epoch. This class sends no messages.
 
     Attributes
     ----------
@@ -126,6 +129,7 @@ class SchedulePace:
     def __init__(self) -> None:
         self.calls: Calls | None = None
         self._last: LoopPlace | None = None
+        self._n_skipped = 0
 
     def advance(self, schedule: Any, step: Callable[[], object], place: LoopPlace) -> None:
         """Handle a call of a schedule. The function ``step`` makes one of its steps."""
@@ -136,7 +140,9 @@ class SchedulePace:
         if plan is not None:
             _step_to(place, plan, schedule, step)
         elif not place.is_repeated:
-            step()
+            for _ in range(min(1 + place.n_skipped - self._n_skipped, _last_step(schedule) - steps_of(schedule))):
+                step()
+        self._n_skipped = place.n_skipped
 
     def complete(self, schedule: Any, step: Callable[[], object], place: LoopPlace) -> None:
         """Make the steps that are due at the end of a loop, whose last batches may have been too few for a call."""
@@ -149,9 +155,9 @@ class SchedulePace:
     def _with_call(self, schedule: Any, place: LoopPlace) -> Calls:
         before, last = self.calls or Calls(place, steps_of(schedule)), self._last
         calls = before
-        if place.n_batches == place.epoch_batches:  # a loop that accumulates may step early here
+        if place.n_batches == place.epoch_batches:
             calls = replace(calls, has_last_batch=True)
-        else:
+        if place.n_batches != place.epoch_batches or _is_due(place, last, calls.period):
             self._last = place
             if last is not None and last.n_passes == place.n_passes:
                 if interval := place.n_batches - last.n_batches:
@@ -183,7 +189,19 @@ def _limit(schedule: Any, plan: Plan, place: LoopPlace) -> int:
     for epochs in range(place.n_passes, place.n_samples // place.epoch_samples + 1) if place.n_epochs is None else ():
         if ends_at(schedule, end := plan.steps_at(epochs * place.epoch_samples, place.epoch_samples)):
             return end
-    return schedule.total_steps if isinstance(schedule, lr_scheduler.OneCycleLR) else sys.maxsize  # it would raise
+    return _last_step(schedule)
+
+
+def _last_step(schedule: Any) -> int:
+    """Return the step beyond which a schedule raises an error."""
+    return schedule.total_steps if isinstance(schedule, lr_scheduler.OneCycleLR) else sys.maxsize
+
+
+def _is_due(place: LoopPlace, last: LoopPlace | None, period: int) -> bool:
+    """Return whether a call at batch ``len(loader)`` keeps the interval. A loop that accumulates may step early."""
+    if last is None or last.n_passes != place.n_passes:
+        return place.n_batches == 1
+    return place.n_batches - last.n_batches == (period or last.n_batches)
 
 
 def _plan(schedule: Any, calls: Calls) -> Plan:

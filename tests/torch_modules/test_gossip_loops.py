@@ -320,6 +320,61 @@ def test_replicas_draw_the_samples_of_a_frozen_rank(session, gossip, tmp_path):
 
 
 @pytest.mark.mpi(min_size=3)
+@pytest.mark.ranks(3)
+def test_a_rank_that_skips_epochs_catches_up_with_the_loop(session, gossip):
+    """Rank 2 stands still in its first batch until the others have completed eight epochs, and thawed a layer."""
+    module, sampler = network(), Sampler(DATASET, comm=session.comm.plain)
+    optimizer = torch.optim.AdamW(module.parameters(), 0.05)
+    schedule, epochs = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, 30), []
+    parallel = gossip(module, optimizer, schedule, sampler)
+    module[0].requires_grad_(False)
+    for epoch in sampler.epochs(30):
+        if epoch == 3:
+            module[0].requires_grad_(True)
+        if session.rank < 2 and epoch >= 8:
+            session.comm.allgather(parallel._steps._rounds.step)
+            break
+        for features, classes in torch.utils.data.DataLoader(DATASET, 8, sampler=sampler):
+            if session.rank == 2 and parallel.step == 0:
+                newest = max(session.comm.allgather(0)) - 1
+                while parallel._steps._rounds._exchange.newest_round < newest:
+                    time.sleep(0.005)
+            torch.nn.functional.cross_entropy(module(features), classes).backward()
+            optimizer.step()
+            optimizer.zero_grad()
+        schedule.step()
+        epochs.append(sampler.epoch)
+        if session.rank == 2:
+            break
+    assert epochs[-1] >= 7
+    assert schedule.last_epoch >= 8
+    assert module[0].weight.requires_grad
+    session.barrier()
+
+
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("n_batches", [1, 2, 3])
+def test_short_epochs_end_their_schedule_and_skip_no_number(session, gossip, monkeypatch, n_batches):
+    monkeypatch.setattr(gossip_steps, "MIN_GAP", 1000)  # no stall of this machine is long
+    module, sampler = network(), Sampler(DATASET, comm=session.comm.plain)
+    loader = torch.utils.data.DataLoader(DATASET, math.ceil(SIZE / session.size / n_batches), sampler=sampler)
+    optimizer, epochs = torch.optim.AdamW(module.parameters(), 0.05), []
+    schedule = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.05, total_steps=12 * len(loader))
+    parallel = gossip(module, optimizer, schedule, sampler)
+    for epoch in sampler.epochs(12):
+        for features, classes in loader:
+            torch.nn.functional.cross_entropy(module(features), classes).backward()
+            optimizer.step()
+            optimizer.zero_grad()
+            schedule.step()
+        epochs.append(epoch)
+    parallel.finish()
+    assert max(session.comm.allgather(epochs), key=len) == list(range(12))
+    assert schedule.last_epoch == 12 * n_batches
+
+
+@pytest.mark.mpi(min_size=3)
 def test_a_loop_resumes_on_another_number_of_ranks(session, gossip):
     from mpi4py import MPI
 
