@@ -15,6 +15,7 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.torch.best_model import BestModel
 from goco_mpi.torch.logged_means import MAX_VALUES
+from goco_mpi.torch.sample_division import Place
 from goco_mpi.torch.sampler import Sampler
 
 STEPS, ROUND, TIMELY_ROUND = range(3)
@@ -102,7 +103,8 @@ class RankNotes:
                 new = np.zeros(self._n_ranks)
                 for shard, n_drawn in numbers[: 2 * n_shards].reshape(-1, 2).tolist():
                     new[shard], counted[rank, shard] = n_drawn - counted.get((rank, shard), 0), n_drawn
-                sampler.count(rank, (new, numbers[2 * n_shards :].reshape(-1, PLACE_SIZE).tolist()))
+                places: list[Place] = list(numbers[2 * n_shards :].reshape(-1, PLACE_SIZE).tolist())
+                sampler.count(rank, (new, places))
 
     def own_note(self) -> tuple[int, int, Array]:
         """Return the arguments with which another rank's `table` gets the newest note of this one."""
@@ -139,7 +141,7 @@ class RankNotes:
         rates = self._view[self._rates][number].copy()
         rates[self._rank] = own
         known = [rate for rate in rates[self.recent(TIMELY_ROUND)].tolist() if not math.isnan(rate)]
-        return statistics.median_low(known or [own])
+        return float(statistics.median_low(known or [own]))
 
     def trainable(self) -> list[bool]:
         """Return which parameters are trained by the rank that has made the most steps."""

@@ -289,7 +289,8 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
     def _counted_pass(self) -> Iterator[int]:
         self._drop_unused()
         orders = {shard: copy.copy(order) for shard, order in self._orders.items()}
-        this = _Pass(max(self._next_epoch, self._n_finished), self._pending.copy(), orders, self._drawing)
+        epoch = self._next_epoch if self.has_delayed_counts else max(self._next_epoch, self._n_finished)
+        this = _Pass(epoch, self._pending.copy(), orders, self._drawing)
         try:
             while this.is_open and not (self.ends_epochs and self._is_at_end(this)):
                 if self._drawing is not this:

@@ -129,7 +129,8 @@ def _replace_steps(kind: type) -> None:
     if "step" in vars(kind) and kind not in _originals:
         _originals[kind] = vars(kind)["step"]
         kind.step = _hooked(_originals[kind])  # type: ignore[attr-defined]
-    for subclass in kind.__subclasses__():
+    subclasses: list[type] = kind.__subclasses__()
+    for subclass in subclasses:
         _replace_steps(subclass)
 
 

@@ -370,7 +370,8 @@ def test_short_epochs_end_their_schedule_and_skip_no_number(session, gossip, mon
             schedule.step()
         epochs.append(epoch)
     parallel.finish()
-    assert max(session.comm.allgather(epochs), key=len) == list(range(12))
+    assert epochs == list(range(len(epochs)))
+    assert max(session.comm.allgather(len(epochs))) == 12
     assert schedule.last_epoch == 12 * n_batches
 
 

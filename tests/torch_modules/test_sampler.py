@@ -325,3 +325,17 @@ def test_a_state_keeps_its_shards_unless_others_are_named():
         assert max(train(saved, 200, [1] * 4, 10, 1, n_epochs=2)[0][0]) < 100
         assert max(train(saved, 200, [1] * 4, 10, 1, n_epochs=2, shards="random")[0][0]) >= 100
     assert max(train({"seen": [200]}, 200, [1] * 4, 10, 1, n_epochs=2)[0][0]) >= 100
+
+
+def test_with_delayed_counts_each_epoch_gets_a_batch():
+    sampler, passes = Sampler(range(40)), {}
+    sampler.attach(0, 4)
+    sampler.has_delayed_counts = True
+    for epoch in sampler.epochs(6):
+        for batch in torch.utils.data.BatchSampler(sampler, 2, drop_last=False):
+            passes.setdefault(epoch, []).append(len(batch))
+            sampler.backward_begins()
+            sampler.count(0, sampler.take_report())
+            sampler.seen[1:] = sampler.seen[1:].clip(55)  # the others have completed four epochs
+    assert list(passes) == list(range(6))
+    assert [passes[epoch] for epoch in range(4)] == [[2]] * 4
