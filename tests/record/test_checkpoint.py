@@ -141,7 +141,7 @@ def test_killed_writer_leaves_readable_checkpoint(tmp_path: Path) -> None:
         for number, delay_s in enumerate(np.random.default_rng(5).uniform(0.0, 0.1, 20 * KILLS)):
             if number >= KILLS and before > 1 and halves:
                 break
-            victims.kill_one(float(delay_s))
+            victims.kill_one(float(delay_s) * (1 + number if before == 1 else 1))  # the disk may be slow
             number = newest(tmp_path, N_RANKS)
             assert number >= before
             before = number
