@@ -2,13 +2,13 @@
 
 import sys
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 import torch
 
-from goco_mpi.errors import InputError
+from goco_mpi.errors import InputError, RunError
 from goco_mpi.torch import tensor_bytes
 from goco_mpi.torch.training_state import Key, TrainingState
 
@@ -34,6 +34,20 @@ def say_repaired(names: list[str], rank: int, when: str) -> None:
     more = f" and {len(names) - 1} more tensors" if len(names) > 1 else ""
     what = f"{names[0]}{more}" if names else "the optimizer"
     say(f"{what} of rank {rank} differed {when}. The rank has received the state of the others. {LIKELY_CAUSES}")
+
+
+def values_for(purpose: str, pairs: Sequence[tuple[str, Any]]) -> list[Any]:
+    """Return the values of pairs of a purpose and a value.
+
+    Raises
+    ------
+    RunError
+        If a pair has another purpose.
+    """
+    for other, _ in pairs:
+        if other != purpose:
+            raise RunError(f"All ranks must make the same collective calls. Got {purpose} here, and {other} elsewhere.")
+    return [value for _, value in pairs]
 
 
 def copy_from_root(session: Session, state: TrainingState) -> None:

@@ -33,6 +33,8 @@ class RankEnd(NamedTuple):
         The ranks of whose last steps it has heard.
     is_coming_back : bool
         Whether it has lately skipped many rounds.
+    place : tuple of int
+        How far its loop has come, if all ranks go on from the furthest place.
     """
 
     rank: int
@@ -41,6 +43,7 @@ class RankEnd(NamedTuple):
     n_steps: int
     recent: list[int]
     is_coming_back: bool = False
+    place: tuple[int, ...] = ()
 
 
 def choose_ranks(ends: Sequence[RankEnd], max_delay: int) -> tuple[int, list[int]]:
@@ -84,7 +87,8 @@ def end_equal(
         for one, part in zip(batch, torch.from_numpy(mean(values)).split([one.numel() for one in batch]), strict=True):
             one.copy_(part.view(one.shape))
     statistics.average(max(end.round for end in ends), mean)
-    make_equal(session, state, (session.rank == source,))
+    furthest = max(ends, key=lambda end: (end.place, end.rank == source))
+    make_equal(session, state, (session.rank == furthest.rank,))
 
 
 def _in_batches(parameters: Sequence[torch.Tensor]) -> Iterator[list[torch.Tensor]]:

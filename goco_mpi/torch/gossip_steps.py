@@ -27,7 +27,7 @@ from goco_mpi.record.loop_directory import low_count_text
 from goco_mpi.run.gossip.program_rounds import ProgramRounds
 from goco_mpi.torch import tensor_bytes
 from goco_mpi.torch.best_model import BestModel, forget_given, share_best
-from goco_mpi.torch.equal_state import say
+from goco_mpi.torch.equal_state import say, values_for
 from goco_mpi.torch.gossip_end import RankEnd, end_equal
 from goco_mpi.torch.logged_means import LoggedMeans
 from goco_mpi.torch.loop_hooks import LoopHooks
@@ -47,6 +47,8 @@ MAX_UNSEEN_UPDATES = 20
 """Backward passes with changed parameters, before any ``optimizer.step()``, after which a loop is refused."""
 MAX_STEP_LAG = 3
 """Steps by which ``step`` may lag, so that it passes through every number on a rank that keeps pace."""
+FINISH, MEETING = "finish()", "the end of a step"
+"""The purposes for which the ranks get the same state."""
 REFUSED = "DataParallel(method='goco') {}. {}"
 
 
@@ -57,6 +59,11 @@ class GossipSteps:
     ----------
     step : int
         The steps of the rank that has made the most; their mean over all ranks if a schedule follows the samples.
+    schedules : ScheduleHooks
+    is_stopped : bool
+        Whether there are no more steps.
+    has_meetings : bool
+        Whether the loop calls `meet` when another rank has ended the rounds. Until then its steps are local.
     """
 
     def __init__(
@@ -94,12 +101,13 @@ class GossipSteps:
         try:
             self._files = None if out is None else LoopFiles(session, self._rounds, "gossip", Path(out), force)
         except InputError:  # on all ranks
+            self._rounds.end()
             self._rounds.close()
             raise
         for sampler in samplers:
             sampler.has_delayed_counts = True
-        self._schedules = ScheduleHooks(self._trained.optimizers, self._loop_place)
-        state.followers.append(self._schedules)
+        self.schedules = ScheduleHooks(self._trained.optimizers, self._loop_place)
+        state.followers.append(self.schedules)
         self._statistics, self._logged = RunningStatistics(module), LoggedMeans()
         self._ender, self._stepped = self._passed[0], set[torch.optim.Optimizer]()
         self._stepping: torch.optim.Optimizer | None = None
@@ -107,6 +115,7 @@ class GossipSteps:
         self._fingerprints: set[int] = set()
         self._values: list[float] = []
         self._n_catch_ups = self._round_before = self.step = 0
+        self.has_meetings = self.is_stopped = self._is_settled = False
         self._hooks = LoopHooks(self._trained, self)
 
     def _check(self) -> None:
@@ -118,8 +127,8 @@ class GossipSteps:
     # --- the interface of `DataParallel` ---
 
     @property
-    def is_stopped(self) -> bool:
-        """Whether there are no more steps."""
+    def is_awaited(self) -> bool:
+        """Whether another rank has ended the rounds."""
         return self._rounds.is_over
 
     @property
@@ -165,7 +174,8 @@ class GossipSteps:
             raise InputError(
                 REFUSED.format(
                     f"only averages the parameters that were trainable when it was created. Got a gradient for {name}",
-                    "Create all layers before DataParallel(...), and freeze those that thaw later only after it.",
+                    "Create all layers before DataParallel(...), and freeze those that thaw later only after it. With "
+                    "Lightning, freeze them in on_train_epoch_start.",
                 )
             )
 
@@ -181,8 +191,9 @@ class GossipSteps:
             self._restore_settings()  # a wrapper steps its optimizer, or a closure runs again
         self._stepping = optimizer
         _refuse_line_search(optimizer)
-        if self._ends_round(optimizer) and not self.is_stopped:
+        if self._ends_round(optimizer) and not self.is_awaited:
             self._rounds.before_step()
+            self._notice_end()
             self._gain.take_sample(is_late=self._rounds.n_catch_ups > self._n_catch_ups)
         if self.is_stopped:
             optimizer.zero_grad(set_to_none=True)  # the step then has no effect
@@ -200,19 +211,23 @@ class GossipSteps:
             self._stepped.add(optimizer)
             return
         self._ender, self._stepped = optimizer, set()
-        if not self.is_stopped:
-            self._exchange()
+        if not self.is_awaited:
+            self._end_round()
+            self._notice_end()
         lag = self._known_step() - self.step
         self.step += 1 if self.is_stopped or 0 < lag <= MAX_STEP_LAG else max(lag, 0)
         if self.is_stopped:
-            self._schedules.is_stopped = True
+            self.schedules.is_stopped = True
             for sampler in self._samplers:
                 sampler.end()
 
     # --- one step ---
 
+    def _notice_end(self) -> None:
+        self.is_stopped |= self.is_awaited and not self.has_meetings
+
     def _known_step(self) -> int:
-        return self._notes.mean_steps if self._schedules.follow_samples else self._notes.most_steps
+        return self._notes.mean_steps if self.schedules.follow_samples else self._notes.most_steps
 
     def _ends_round(self, optimizer: torch.optim.Optimizer) -> bool:
         """Return whether a round ends with this step. Of several optimizers, that is the one with the most steps."""
@@ -235,7 +250,7 @@ class GossipSteps:
             if group[name] is written:  # some optimizers choose their own rates
                 group[name] = own
 
-    def _exchange(self) -> None:
+    def _end_round(self) -> None:
         rounds, notes = self._rounds, self._notes
         if self._files is not None:
             self._files.average_begins()
@@ -269,46 +284,79 @@ class GossipSteps:
                 )
             )
 
-    # --- the end ---
+    # --- meetings and the end ---
 
-    def finish(self) -> None:
-        """Wait for all ranks, give them the mean of their parameters, and remove the hooks. Collective."""
-        session, notes, rounds = self._session, self._notes, self._rounds
-        self._hooks.remove()
-        self._schedules.complete()
-        self._schedules.remove()
-        self._restore_settings()
+    def meet(self, place: tuple[int, ...], value: Any) -> list[Any] | None:
+        """Give all ranks the mean of their parameters, and the other state of the rank at the furthest ``place``.
+
+        Collective. It returns what `exchange` does.
+        """
+        return self.exchange(MEETING, value, place)
+
+    def exchange(self, purpose: str, value: Any, place: tuple[int, ...] = ()) -> list[Any] | None:
+        """Interrupt the rounds, and return the values of all ranks; None if a rank has finished. Collective.
+
+        Raises
+        ------
+        RunError
+            If another rank exchanges a value for another purpose.
+        """
+        if self._is_settled:
+            return None
+        rounds, notes = self._rounds, self._notes
         own = RankEnd(
-            rank=session.rank,
+            rank=self._session.rank,
             round=rounds.step,
-            has_ended_loop=not self.is_stopped,
+            has_ended_loop=not rounds.is_over,
             n_steps=notes.n_own_steps,
             recent=notes.recent(),
             is_coming_back=rounds.is_coming_back,
+            place=place,
         )
-        rounds.close()
-        session.together(partial(self._agree, own))
-        self.step = self._known_step()
+        rounds.end()
+        calls = self._session.together(partial(self._agree, own, (purpose, value)))
+        self.step, self._round_before = self._known_step(), rounds.step
+        if any(other == FINISH for other, _ in calls):
+            self.is_stopped = self._is_settled = True
+            rounds.close()
+            return None
+        rounds.begin_again()
+        return values_for(purpose, calls)
+
+    def _agree(self, own: RankEnd, call: tuple[str, Any]) -> Sequence[tuple[str, Any]]:
+        """Return the calls of all ranks. Collective; it is repeated if ranks are lost meanwhile."""
+        session, notes = self._session, self._notes
+        ends, last_notes, calls = zip(*session.comm.allgather((own, notes.own_note(), call)), strict=True)
+        for note in last_notes:
+            notes.table.post(*note)
+        notes.read(notes.table.entries)
+        self._rounds.agree_on_round(max(end.round for end in ends))
+        if any(purpose in (FINISH, MEETING) for purpose, _ in calls):
+            end_equal(session, self._state, self._mixed, self._statistics, ends, self._max_delay)
+            for best in self._best:
+                forget_given(best)  # the ranks have given the losses of different models
+                share_best(session, best, 0)
+        return calls
+
+    def abandon(self) -> None:
+        """Make no more steps, without waiting for other ranks."""
+        self._hooks.remove()
+        self.schedules.remove()
+        self._restore_settings()
+        self.is_stopped = True
+
+    def finish(self) -> None:
+        """Wait for all ranks, give them the mean of their parameters, and remove the hooks. Collective."""
+        self.schedules.complete()
+        self.abandon()
+        self.exchange(FINISH, None)
         if self._files is not None:
             self._files.finish()
         self._warn_of_lost_samples()
         for sampler in self._samplers:
             sampler.detach()
-        if not notes.most_steps:
+        if not self._notes.most_steps:
             self._refuse_own_updates(1)
-
-    def _agree(self, own: RankEnd) -> None:
-        """Give all ranks the same state. Collective; it is repeated if ranks are lost meanwhile."""
-        session, notes = self._session, self._notes
-        ends, last_notes = zip(*session.comm.allgather((own, notes.own_note())), strict=True)
-        for note in last_notes:
-            notes.table.post(*note)
-        notes.read(notes.table.entries)
-        self._rounds.agree_on_round(max(end.round for end in ends))
-        end_equal(session, self._state, self._mixed, self._statistics, ends, self._max_delay)
-        for best in self._best:
-            forget_given(best)  # the ranks have given the losses of different models
-            share_best(session, best, 0)
 
     def _warn_of_lost_samples(self) -> None:
         if not self._samplers and (

@@ -96,17 +96,23 @@ class LightningProgress:
         """Make the present batch the last one."""
         self._epoch.batch_progress.is_last_batch = True
 
-    @property
-    def needs_all_ranks(self) -> bool:
-        """Whether a validation, a checkpoint or the end of an epoch follows the present batch."""
-        step = self._trainer.global_step + 1
+    def needs_all_ranks(self, step: int | None) -> bool:
+        """Return whether a validation, a checkpoint or the end of an epoch follows the present batch, and its step."""
         periods = [getattr(callback, "_every_n_train_steps", 0) for callback in self._trainer.checkpoint_callbacks]
-        return bool(
-            self.is_last_batch
-            or step == self._trainer.max_steps
-            or any(period and step % period == 0 for period in periods)
-            or self._epoch._should_check_val_fx(self._fit._data_fetcher)
+        ends_step = step is not None and (
+            0 <= self._trainer.max_steps <= step or any(period and step % period == 0 for period in periods)
         )
+        return bool(self.is_last_batch or ends_step or self._epoch._should_check_val_fx(self._fit._data_fetcher))
+
+    @property
+    def stops_early(self) -> bool:
+        """Whether this rank ends the training after the present batch."""
+        return bool(self._trainer.should_stop and self._fit._can_stop_early)
+
+    @property
+    def place(self) -> tuple[int, ...]:
+        """How far this rank has come."""
+        return self._trainer.current_epoch, self.is_last_batch, self._epoch.batch_progress.current.ready
 
     @property
     def validates_between_steps(self) -> bool:
@@ -131,11 +137,13 @@ class LightningProgress:
         return {
             "counters": counters,
             "logged": self._epoch._batches_that_stepped,
-            "fetched": self._fit._data_fetcher.fetched,
+            "fetched": getattr(self._fit._data_fetcher, "fetched", 0),
         }
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Take over the counters of another rank."""
         for counter, counts in zip(self._counters(), state["counters"], strict=True):
             counter.load_state_dict(counts)
-        self._epoch._batches_that_stepped, self._fit._data_fetcher.fetched = state["logged"], state["fetched"]
+        self._epoch._batches_that_stepped = state["logged"]
+        if self._fit._data_fetcher is not None:  # an exception ends the loop before the ranks finish
+            self._fit._data_fetcher.fetched = state["fetched"]

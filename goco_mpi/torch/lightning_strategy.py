@@ -2,7 +2,8 @@
 
 import contextlib
 import os
-from typing import Any, cast
+from collections.abc import Iterator
+from typing import Any
 
 import torch
 
@@ -10,21 +11,23 @@ from goco_mpi.errors import InputError, RunError, check_one_of
 from goco_mpi.partial_means.rank_values import rank_values
 from goco_mpi.torch import divided_loader, lightning_versions
 from goco_mpi.torch.data_parallel import GOSSIP, DataParallel
-from goco_mpi.torch.equal_state import say
+from goco_mpi.torch.equal_state import say, values_for
 from goco_mpi.torch.lightning_clocks import LightningClocks
 from goco_mpi.torch.lightning_progress import LightningProgress, finished_epochs
-from goco_mpi.torch.parallel_steps import ParallelSteps, values_for
+from goco_mpi.torch.parallel_steps import ParallelSteps
 from goco_mpi.torch.sampler import Sampler
 
 try:
     import lightning
     from lightning.fabric.utilities.rank_zero import rank_zero_only
-    from lightning.pytorch.callbacks import Timer
+    from lightning.pytorch.callbacks import BaseFinetuning, Timer
     from lightning.pytorch.strategies import ParallelStrategy
 except ImportError as error:
     raise InputError(
         f"LightningStrategy needs Lightning {lightning_versions.SUPPORTED}: {error}. {lightning_versions.ADVICE}"
     ) from None
+
+from goco_mpi.torch.lightning_meetings import GossipMeetings, MeanMeetings
 
 SAMPLERS_KEY = "goco_mpi_samplers"
 """Key of the samplers' states in a checkpoint."""
@@ -40,15 +43,15 @@ REDUCTIONS = {"sum": torch.sum, "mean": torch.sum, "avg": torch.sum, "max": torc
 class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning may not be installed here
     """Takes the place of Lightning's "ddp": ``Trainer(strategy=LightningStrategy())``.
 
-    All ranks meet in the last step before a validation, a checkpoint and the end of an epoch. The other steps do not
-    wait for slow ranks. Rank 0 writes logs and checkpoints.
+    All ranks meet before a validation, a checkpoint and the end of an epoch. The other steps do not wait for slow
+    ranks. Rank 0 writes logs and checkpoints.
 
     Parameters
     ----------
     device : str, optional
         Default: a GPU for each rank of a node, if PyTorch finds any.
     **options
-        Of `DataParallel`, such as ``out``.
+        Of `DataParallel`, such as ``method`` and ``out``.
     """
 
     is_distributed = True
@@ -57,11 +60,6 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
     world_size = 1
 
     def __init__(self, device: str | None = None, **options: Any) -> None:
-        if options.get("method") == GOSSIP:
-            raise InputError(
-                "LightningStrategy cannot use method='goco': Lightning needs all ranks in the same step at the end of "
-                "each epoch. Leave out method, or write the loop yourself with DataParallel."
-            )
         self._ranks = ranks = rank_values(options.get("comm"))
         if ranks.rank == 0 and (notice := lightning_versions.version_notice(lightning.__version__)):
             say(notice)
@@ -81,8 +79,6 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
         self._draws_of_ranks: list[Any] = []
         self._divides_data: bool | None = None
         self._divided_stages: set[str] = set()
-        self._ends_epoch: torch.Tensor | None = None
-        self._expired: list[torch.Tensor] = []
         # A cluster_environment of our own would conflict with one among the plugins of the program.
         self._sets_tasks = "SLURM_NTASKS" in os.environ and TASKS_PER_NODE not in os.environ
         if self._sets_tasks:
@@ -181,70 +177,72 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
         """Give all ranks the parameters of rank 0, and average gradients from now on."""
         if not self.optimizers:
             raise InputError("LightningStrategy needs a module with an optimizer. Got none from configure_optimizers.")
-        self._progress = LightningProgress(self._trainer)
-        timers = [callback for callback in self._trainer.callbacks if isinstance(callback, Timer)]
-        self._clocks = LightningClocks(self._trainer, timers)
-        samplers = map(divided_loader.sampler_of, self._progress.loaders)
-        self._samplers = [one for one in samplers if isinstance(one, Sampler)]
+        trainer = self._trainer
+        progress = self._progress = LightningProgress(trainer)
+        clocks = LightningClocks(trainer, [callback for callback in trainer.callbacks if isinstance(callback, Timer)])
+        self._samplers = [one for one in map(divided_loader.sampler_of, progress.loaders) if isinstance(one, Sampler)]
         if self._samplers and self._saved_batches is not None:
-            self._progress.rescale(self._saved_batches)
+            progress.rescale(self._saved_batches)
         schedules = [config.scheduler for config in self.lr_scheduler_configs]
-        averages = [getattr(callback, "_average_model", None) for callback in self._trainer.callbacks]
+        averages = [getattr(callback, "_average_model", None) for callback in trainer.callbacks]
         followers = [*schedules, *averages, getattr(self.precision_plugin, "scaler", None), *self._samplers]
-        self._parallel = DataParallel(
-            self.lightning_module, *self.optimizers, *followers, self._progress, self._clocks, **self._options
-        )
-        self._steps = cast("ParallelSteps", self._parallel._steps)
-        self._is_resized |= self._saved_batches not in (None, self._trainer.num_training_batches)
+        with self._thawed():
+            self._parallel = DataParallel(
+                self.lightning_module, *self.optimizers, *followers, progress, clocks, **self._options
+            )
+        steps = self._parallel._steps
+        self._is_resized |= self._saved_batches not in (None, trainer.num_training_batches)
         if self._is_resized:  # otherwise each epoch has the steps for which the schedules were planned
-            self._steps.schedules.place = self._progress.loop_place
-        if not self.lightning_module.automatic_optimization:
-            self._steps.wait_from_now("the module uses manual optimization")
-        self._steps.say_waiting("Lightning needs all ranks there", "validations, checkpoints and ends of epochs")
+            steps.schedules.place = progress.loop_place
+        self._meetings: MeanMeetings | GossipMeetings
+        if isinstance(steps, ParallelSteps):
+            self._meetings = MeanMeetings(trainer, steps, progress, clocks, self._samplers)
+        else:
+            self._meetings = GossipMeetings(trainer, steps, progress, clocks, self._samplers)
+
+    @contextlib.contextmanager
+    def _thawed(self) -> Iterator[None]:
+        """Give the messages of GOCO room for the parameters that a callback for fine-tuning will thaw."""
+        thaws = any(isinstance(callback, BaseFinetuning) for callback in self._trainer.callbacks)
+        parameters = self.lightning_module.parameters() if thaws and self._options.get("method") == GOSSIP else ()
+        frozen = [one.requires_grad_() for one in parameters if one.is_floating_point() and not one.requires_grad]
+        try:
+            yield
+        finally:
+            for parameter in frozen:
+                parameter.requires_grad_(False)
 
     def on_train_batch_start(self, batch: Any, batch_idx: int) -> None:
-        """Decide whether the step of this batch waits for all ranks."""
-        if self._progress.validates_between_steps:
-            self._steps.wait_from_now("val_check_interval is no multiple of accumulate_grad_batches")
+        """Note a new batch."""
         self._progress.begin_batch()
-        self._clocks.begin_batch(self._progress.is_step)
-        for sampler in self._samplers if self._progress.is_last_batch else []:
-            sampler.drop_prefetched()
-        self._steps.meets = (
-            self._steps.means.step == 0 or self._progress.needs_all_ranks or self._clocks.needs_all_ranks
-        )
+        self._meetings.batch_begins()
 
     def block_backward_sync(self) -> contextlib.AbstractContextManager[None]:
         """Return the context of batches that only accumulate gradients."""
         return contextlib.nullcontext() if self._parallel is None else self._parallel.no_sync()
 
     def pre_backward(self, closure_loss: torch.Tensor) -> None:
-        """Report whether this rank has more batches, which matters for data without a length, and its clock."""
-        is_step = self._parallel is not None and self._steps.averages
-        self._ends_epoch = self._steps.logged.add(self._progress.is_last_batch) if is_step else None
-        self._expired = list(map(self._steps.logged.add, self._clocks.expired())) if is_step else []
+        """Note a backward pass."""
+        if self._parallel is not None:
+            self._meetings.backward_begins()
 
     def post_backward(self, closure_loss: torch.Tensor) -> None:
-        """End the epoch or the training, or plan a validation, if another rank does."""
-        if self._expired:
-            self._clocks.agree(*(bool(share > 0) for share in self._expired))
-        if self._ends_epoch is not None and self._ends_epoch > 0:
-            self._progress.end_epoch()
-        if self._parallel is not None and self._parallel.finished:
-            self._trainer.should_stop = True
+        """Note the end of a backward pass."""
+        if self._parallel is not None:
+            self._meetings.backward_ended()
 
     def on_train_end(self) -> None:
         """Wait for all ranks, which then have the same parameters."""
         assert self._parallel is not None
         self._parallel.finish()
-        self._clocks.release()
+        self._meetings.release()
         self._parallel = None
 
     def teardown(self) -> None:
         """Leave a training, which an exception may have ended."""
         if self._parallel is not None:
-            self._steps.abandon()
-            self._clocks.release()
+            self._meetings.steps.abandon()
+            self._meetings.release()
         self._parallel, self._saved_samplers, self._divided_stages = None, [], set()
         self._saved_batches, self._is_resized = None, False
         super().teardown()
@@ -252,18 +250,10 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
     # --- collectives ---
 
     def _gather(self, purpose: str, value: Any, is_needed: bool = True) -> list[Any] | None:
-        """Return the values of all ranks; None if they are at different batches.
-
-        If the values are needed within an epoch, all further steps wait, so that the ranks are at the same batch.
-        """
+        """Return the values of all ranks; None if they are at different batches."""
         if self._parallel is None:
             return values_for(purpose, self._ranks.gather((purpose, value)))
-        is_together = self._steps.means.step == 0 or self._steps.means.protocol.waited_for_all
-        if is_needed and not self._trainer.should_stop and (self._progress.is_in_batch or not is_together):
-            self._steps.wait_from_now(
-                f"the module calls {purpose} within an epoch, as self.log(sync_dist=True) does without on_step=False"
-            )
-        return self._steps.exchange(purpose, value) if is_together else None
+        return self._meetings.gather(purpose, value, is_needed)
 
     def barrier(self, name: str | None = None) -> None:
         """Wait for all ranks."""
@@ -309,6 +299,6 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
         if self.world_size == 1:
             return tensor
         values = self._gather("all_gather", tensor.detach().cpu())
-        if values is None and not (self._steps.is_stopped or self._trainer.should_stop):
+        if values is None and not (self._meetings.steps.is_stopped or self._trainer.should_stop):
             raise RunError("all_gather needs all ranks at the same batch. Use LightningStrategy(wait=True).")
         return torch.stack(values or [tensor.detach()]).to(tensor.device)

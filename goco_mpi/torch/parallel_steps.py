@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 import torch
 
-from goco_mpi.errors import InputError, RunError
+from goco_mpi.errors import InputError
 from goco_mpi.partial_means.rules.step_orders import Waiting
 from goco_mpi.torch import assigned_gradients, loop_pattern, step_notes, tensor_bytes
 from goco_mpi.torch.best_model import BestModel, forget_given, note_of, read_notes, share_best
 from goco_mpi.torch.common_settings import CommonSettings
-from goco_mpi.torch.equal_state import make_equal, say, say_repaired
+from goco_mpi.torch.equal_state import make_equal, say, say_repaired, values_for
 from goco_mpi.torch.logged_means import LoggedMeans
 from goco_mpi.torch.loop_hooks import LoopHooks
 from goco_mpi.torch.module_buffers import ChangedBuffers, take_buffers
@@ -423,17 +423,3 @@ class ParallelSteps:
         self.n_void = 0
         for sampler in self._samplers:
             sampler.detach()
-
-
-def values_for(purpose: str, pairs: Sequence[tuple[str, Any]]) -> list[Any]:
-    """Return the values of pairs of a purpose and a value.
-
-    Raises
-    ------
-    RunError
-        If a pair has another purpose.
-    """
-    for other, _ in pairs:
-        if other != purpose:
-            raise RunError(f"All ranks must make the same collective calls. Got {purpose} here, and {other} elsewhere.")
-    return [value for _, value in pairs]

@@ -53,6 +53,7 @@ class ParameterGossip(Method[State]):
 
     @override
     def start(self, params: Array, context: WorkerContext) -> State:
+        self._views.clear()  # they would keep the buffers of earlier rounds
         return State(params)
 
     @override

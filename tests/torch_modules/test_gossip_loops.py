@@ -12,18 +12,12 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 from goco_mpi.cli.main import main  # noqa: E402
 from goco_mpi.core.schedule import from_links  # noqa: E402
 from goco_mpi.errors import InputError  # noqa: E402
-from goco_mpi.protocol.deadline import Deadline  # noqa: E402
 from goco_mpi.torch import BestModel, DataParallel, Sampler, gossip_steps  # noqa: E402
 
 SIZE = 240
 FEATURES = torch.randn(SIZE, 6, generator=torch.Generator().manual_seed(0))
 CLASSES = FEATURES[:, :3].argmax(dim=1)
 DATASET = torch.utils.data.TensorDataset(FEATURES, CLASSES)
-
-
-@pytest.fixture
-def no_deadline(monkeypatch):
-    monkeypatch.setattr("goco_mpi.run.gossip.program_rounds.message_deadline", lambda _: Deadline(math.inf, 1.0))
 
 
 @pytest.fixture

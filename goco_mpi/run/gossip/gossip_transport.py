@@ -168,7 +168,7 @@ class GossipTransport:
             return is_ready() and has_sent and not exchange.unfinished_neighbors
 
         members.meet(has_ended)
-        if members.missing.ranks:
+        if any(neighbor.rank in members.missing.ranks for neighbor in self.neighbors):
             abandoned.append(self._persistent)
             return
         for request in self._persistent:

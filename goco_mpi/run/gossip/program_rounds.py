@@ -62,14 +62,23 @@ class ProgramRounds(Observer):
     """
 
     def __init__(self, session: Session, method: Method[State], schedule: Schedule, notes: LatestValues) -> None:
-        rank, size, n_values = session.rank, method.message_size(0), notes.entries.size
-        peers = sorted({target for links in schedule.rounds for source, target in links if source == rank})
-        self._session, self._notes, self._stack = session, notes, contextlib.ExitStack()
-        graph = self._stack.enter_context(graph_communicator(session, peers))
+        self._session, self._method, self._schedule, self._notes = session, method, schedule, notes
+        self._peers = sorted({j for links in schedule.rounds for i, j in links if i == session.rank})
+        self._stack = contextlib.ExitStack()
+        self._graph = self._stack.enter_context(graph_communicator(session, self._peers))
+        self.n_catch_ups, self.n_late, self.waited_s = 0, [0] * session.size, [0.0] * session.size
+        self._trusted: list[int] = []
+        self._first_round = self._bytes_before = 0
+        self._begin()
+
+    def _begin(self) -> None:
+        session, method, n_values = self._session, self._method, self._notes.entries.size
+        rank, size = session.rank, method.message_size(0)
+        peers = [peer for peer in self._peers if peer not in session.members.missing.ranks]
         connect = FaultTolerantTransport if session.fault_tolerant else GossipTransport
-        self._transport = connect(graph, peers, n_values + size, n_values, session.poll_s, acknowledged=True)
-        self._timetable = timetable = Timetable(schedule, rank, peers, MAX_AGE)
-        options = GossipOptions(message_deadline(None), notes, timetable=timetable)
+        self._transport = connect(self._graph, peers, n_values + size, n_values, session.poll_s, acknowledged=True)
+        self._timetable = timetable = Timetable(self._schedule, rank, peers, MAX_AGE)
+        options = GossipOptions(message_deadline(None), self._notes, timetable=timetable)
         self._exchange = GossipExchange(rank, self._transport.neighbors, size, options, time.perf_counter)
         self._transport.attach(self._exchange)
 
@@ -85,8 +94,6 @@ class ProgramRounds(Observer):
         )
         state = method.start(np.empty(0), context)
         self._rounds = _ListeningRounds(worker, state, self._exchange, sys.maxsize, [self], time.perf_counter)
-        self.n_catch_ups, self.n_late, self.waited_s = 0, [0] * session.size, [0.0] * session.size
-        self._trusted: list[int] = []
         self._actions = self._rounds.run()
         self._gradient = self._until_gradient()
         self._thread = ProgressThread(
@@ -97,7 +104,7 @@ class ProgramRounds(Observer):
     @property
     def step(self) -> int:
         """The round of the next step."""
-        return self._rounds.round
+        return self._first_round + self._rounds.round
 
     @property
     def is_over(self) -> bool:
@@ -107,7 +114,7 @@ class ProgramRounds(Observer):
     @property
     def is_coming_back(self) -> bool:
         """Whether this rank has skipped so much of the run that its parameters must not count in a result yet."""
-        return self._rounds.attendance.is_behind(self.step)
+        return self._rounds.attendance.is_behind(self._rounds.round)
 
     @property
     def members(self) -> list[int]:
@@ -117,7 +124,7 @@ class ProgramRounds(Observer):
     @property
     def bytes_sent(self) -> int:
         """Number of bytes that this rank has sent."""
-        return self._exchange.counts().bytes_sent
+        return self._bytes_before + self._exchange.counts().bytes_sent
 
     def before_step(self) -> None:
         """Report a finished gradient. A rank that is behind first mixes the newest parameters of its neighbours."""
@@ -165,18 +172,26 @@ class ProgramRounds(Observer):
                 self.n_late[neighbor.rank] += 1
                 self.waited_s[neighbor.rank] += last.waited_s - last.sent_s
 
-    def close(self) -> None:
-        """End the rounds of all ranks, and wait for them. Collective."""
+    def end(self) -> None:
+        """End the rounds of all ranks, and wait for them. Collective. `begin_again` or `close` must follow."""
         self._thread.pause()
         self._thread.__exit__(None, None, None)
         self._rounds.stop("finished")
         self._go_on(is_done=False)
-        self._transport.close(self.step, self._rounds.counts.rounds, False, self._session.members)
-        self._stack.close()
+        self._transport.close(self._rounds.round, self._rounds.counts.rounds, False, self._session.members)
 
     def agree_on_round(self, round_: int) -> None:
-        """Take the last round of all ranks as this rank's, after `close`."""
-        self._rounds.round = round_
+        """Take the last round of all ranks as this rank's, after `end`."""
+        self._first_round = round_ - self._rounds.round
+
+    def begin_again(self) -> None:
+        """Begin further rounds, without the ranks that are missing. It waits for no rank."""
+        self._first_round, self._bytes_before = self.step, self.bytes_sent
+        self._begin()
+
+    def close(self) -> None:
+        """Give up the communicator."""
+        self._stack.close()
 
 
 class _ListeningRounds(RankRounds):
