@@ -14,6 +14,7 @@ from mpi4py import MPI
 from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import GocoError, InputError, RunError
 from goco_mpi.mpi import session as session_module
+from goco_mpi.mpi.membership import presence
 from goco_mpi.mpi.process.launcher import Launch
 from goco_mpi.mpi.session import Session
 from goco_mpi.run.setup import Control
@@ -310,3 +311,24 @@ def test_polling_does_not_count_the_cores_again(monkeypatch):
         looks.clear()
         assert (session.poll_s > 0.0) == session.share_cores == (session.ranks_on_node > 1)
         assert not looks
+
+
+@pytest.mark.mpi(min_size=2)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("n_letters", [1, 200])
+def test_a_communicator_is_freed_only_when_its_letters_have_arrived(n_letters):
+    session = Session()
+    members = session.members
+    if session.rank == 0:
+        with presence.lock:
+            for _ in range(n_letters):
+                members.mailbox.send([1], (1,), "never read")
+            session.close()
+    session.close()
+    for _ in range(5000):
+        if members.presence not in presence.presences:
+            break
+        presence.look_all()
+        time.sleep(0.002)
+    assert members.presence not in presence.presences
+    assert len(members.mailbox.take((1,))) == (n_letters if session.rank == 1 else 0)

@@ -1,7 +1,7 @@
 """Send labelled Python objects between ranks, without waiting for any of them."""
 
 import pickle
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
@@ -46,11 +46,14 @@ class Mailbox:
     ----------
     first_label : tuple
         Letters with lower labels are thrown away.
+    n_sent, n_received : Counter
+        The number of letters to and from each rank.
     """
 
     def __init__(self, comm: MPI.Intracomm) -> None:
         self._comm = comm
         self.first_label: Label = (0,)
+        self.n_sent, self.n_received = Counter[int](), Counter[int]()
         self._unsent: dict[int, deque[tuple[Any, int]]] = {}
         self._sends: dict[int, deque[tuple[MPI.Request, int]]] = {}
         self._arriving: dict[int, deque[_Arriving]] = {}
@@ -70,6 +73,7 @@ class Mailbox:
         ]
         messages += [] if is_short else [(part, PART_TAG) for part in large_messages.parts_of(buffers)]
         with lock:
+            self.n_sent.update(ranks)
             for rank in ranks:
                 self._unsent.setdefault(rank, deque()).extend(messages)
 
@@ -133,6 +137,7 @@ class Mailbox:
         while letters and all(map(MPI.Request.Test, letters[0].requests)):
             if (letter := letters[0]).label is not None:
                 self._arrived.setdefault(letter.label, []).append((rank, letters.popleft().buffers))
+                self.n_received[rank] += 1
                 continue
             letter.label, content = pickle.loads(letter.header)
             if isinstance(content, bytes):

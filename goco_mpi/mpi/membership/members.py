@@ -217,6 +217,7 @@ class Members:
     def close(self) -> None:
         """End the reports, unless the ranks have to meet again at their exit. It waits for no rank."""
         self.presence.meets_at_exit |= bool(self.missing.ranks)
+        self.presence.queue = self.mailbox  # others may have sent letters
         with answers.turn(False):
             if self.comm.plain != self.presence.comm and not self.missing.ranks:
                 self.comm.plain.Free()

@@ -5,7 +5,7 @@ import os
 import signal
 import threading
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NoReturn, Protocol, cast
 
@@ -17,6 +17,8 @@ from goco_mpi.protocol.membership import limits
 from goco_mpi.protocol.membership.roster import Missing, RankReport, Roster
 
 TAG = 32003
+N_SENT = "n_sent"
+"""The note of the last report that counts the messages of the queue."""
 LOOK_S = 0.1
 """Time between two looks for reports while a rank works."""
 EMPTY_TESTS = 4
@@ -38,7 +40,10 @@ abandoned: list[object] = []
 
 
 class MessageQueue(Protocol):
-    """Other messages on the communicator of a `Presence`."""
+    """Other messages on the communicator of a `Presence`, and their numbers for each rank."""
+
+    n_sent: Counter[int]
+    n_received: Counter[int]
 
     def transfer(self, missing: Missing) -> None:
         """Start and complete messages, except those from and to missing ranks."""
@@ -134,15 +139,25 @@ class Presence:
             if self.queue is not None:
                 self.queue.transfer(rules.missing)
             is_sending = self._sends or (self.queue is not None and self.queue.receivers())
-            if rules.is_closed and not is_sending and all(one.is_closed for one in rules.reports.values()):
+            if rules.is_closed and not is_sending and all(map(self._has_all_of, rules.reports)):
                 self._free()
             self.after_look()
 
     def close(self) -> None:
         """Send the last report, without waiting for any rank."""
         with lock:
+            if self.queue is not None:
+                self.rules.notes = self.rules.notes | {N_SENT: dict(self.queue.n_sent)}
             self.rules.close()
             look_all()
+
+    def _has_all_of(self, rank: int) -> bool:
+        """Return whether the last report and all messages of a rank have arrived.
+
+        MPICH keeps a message to a freed communicator, and delivers it on a later one, whose ranks have other numbers.
+        """
+        report, n_received = self.rules.reports[rank], 0 if self.queue is None else self.queue.n_received[rank]
+        return report.is_closed and n_received >= report.notes.get(N_SENT, {}).get(self.rules.rank, 0)
 
     def _receive(self) -> None:
         # With ULFM a test for any source fails when one has failed.
