@@ -35,6 +35,7 @@ ON_REQUEST = (
     "one_peer",
     "exact_goco",
     "received_weights",
+    "network_loops",
     "network_sizes",
     "large_states",
     "network_study",
@@ -71,6 +72,7 @@ def main() -> int:
     job.add_argument("--table", type=_absolute, metavar="FILE", help="a .csv, .tsv or .parquet file to take instead")
     job.add_argument("--target", default=Setup.target, metavar="NAME", help="its column of two classes (default label)")
     _add_slow_nodes(parser)
+    _add_network_loops(parser)
     options = parser.parse_args()
     names = list(dict.fromkeys(options.names))
     if unknown := set(names) - {*BENCHMARKS, *ON_REQUEST}:
@@ -92,6 +94,9 @@ def main() -> int:
             folder=options.folder,
             results=options.results,
             figure=options.figure,
+            model=options.model,
+            ways=tuple(options.ways),
+            more=options.more,
         )
         for name in names or BENCHMARKS:
             _run(name, setup, options.repeats, options.rows)
@@ -102,7 +107,7 @@ def main() -> int:
 
 
 def _add_slow_nodes(parser: argparse.ArgumentParser) -> None:
-    add = parser.add_argument_group("slow_nodes and network_study").add_argument
+    add = parser.add_argument_group("slow_nodes, network_study and network_loops").add_argument
     add(
         "--jobs",
         nargs="+",
@@ -116,6 +121,14 @@ def _add_slow_nodes(parser: argparse.ArgumentParser) -> None:
     add("--results", type=_absolute, default=Setup.results, metavar="FILE", help="keeps the runs (default %(default)s)")
     add("--figure", type=_absolute, metavar="FILE", help="also for paper; default: an .svg file beside the results")
     add("--no-runs", action="store_true", help="only make the tables and the figure from the results")
+
+
+def _add_network_loops(parser: argparse.ArgumentParser) -> None:
+    add = parser.add_argument_group("network_loops").add_argument
+    add("--model", choices=("small", "large", "cnn", "sorted-cnn"), default=Setup.model, help="default: %(default)s")
+    ways = "goco", "goco-bfloat16", "uncoded", "partial", "accumulated", "ddp-float16", "ddp"
+    add("--ways", nargs="+", choices=ways, default=(), help="each is compared with the last one")
+    add("--more", type=float, default=Setup.more, metavar="PART", help="further samples for GOCO, such as 0.1")
 
 
 def _absolute(path: str) -> Path:

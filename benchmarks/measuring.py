@@ -50,6 +50,8 @@ class Setup:
         The runs of `slow_nodes`. Without seeds, it takes one for each repeat.
     folder, results, figure : Path or None, Path, Path or None
         The places of its data, its results and its figure.
+    model, ways, more : str, tuple, float
+        The runs of `network_loops`, and the part of further samples for GOCO.
     """
 
     mpiexec: tuple[str, ...]
@@ -70,6 +72,9 @@ class Setup:
     folder: Path | None = None
     results: Path = Path("runs/slow_nodes.jsonl")
     figure: Path | None = None
+    model: str = "small"
+    ways: tuple[str, ...] = ()
+    more: float = 0.0
 
     def on_ranks(self, *arguments: str) -> list[str]:
         """Return the command that starts this Python on all ranks."""

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from goco_mpi.errors import InputError
 
@@ -17,18 +18,24 @@ ROUNDS, EVERY, ROWS_PER_RANK, N_VALIDATION_ROWS = 600, 20, 32, 10_000
 SCHEDULE = {"warmup_rounds": 20, "decay_at": [400, 500], "decay_factor": 0.3}
 
 
+def read_part(part: str) -> tuple[NDArray[np.uint8], NDArray[np.uint8]]:
+    """Return all pixels of ``train`` or ``t10k`` in one row, and the labels."""
+    if not SOURCE.is_dir():
+        raise InputError(f"Fashion-MNIST must be in {SOURCE}. Install Debian's package dataset-fashion-mnist.")
+    images, labels = (
+        np.frombuffer(gzip.decompress((SOURCE / f"{part}-{kind}-ubyte.gz").read_bytes()), np.uint8, offset=header)
+        for kind, header in (("images-idx3", 16), ("labels-idx1", 8))
+    )
+    return images, labels
+
+
 def write_arrays(folder: Path) -> None:
     """Write the images as float32 and their labels, unless they are there."""
     for part in ("train", "t10k"):
         if (folder / f"{part}-labels.npy").exists():
             continue
-        if not SOURCE.is_dir():
-            raise InputError(f"Fashion-MNIST must be in {SOURCE}. Install Debian's package dataset-fashion-mnist.")
+        images, labels = read_part(part)
         folder.mkdir(parents=True, exist_ok=True)
-        images, labels = (
-            np.frombuffer(gzip.decompress((SOURCE / f"{part}-{kind}-ubyte.gz").read_bytes()), np.uint8, offset=header)
-            for kind, header in (("images-idx3", 16), ("labels-idx1", 8))
-        )
         halved = images.reshape(-1, 14, 2, 14, 2).mean(axis=(2, 4), dtype=np.float32).reshape(-1, 196)
         np.save(folder / f"{part}-images.npy", (halved - np.float32(73)) / np.float32(90))
         np.save(folder / f"{part}-labels.npy", labels.astype(np.int64))

@@ -12,6 +12,7 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 from goco_mpi.cli.main import main  # noqa: E402
 from goco_mpi.core.schedule import from_links  # noqa: E402
 from goco_mpi.errors import InputError  # noqa: E402
+from goco_mpi.run.gossip import crossing_transport  # noqa: E402
 from goco_mpi.torch import BestModel, DataParallel, Sampler, gossip_steps  # noqa: E402
 
 SIZE = 240
@@ -95,11 +96,15 @@ STEPS = plain, accumulated_and_clipped, with_closure, scaled, thawed, compiled, 
 @pytest.mark.mpi(min_size=3)
 @pytest.mark.ranks(3)
 @pytest.mark.variants("all")
-@pytest.mark.parametrize(("take_step", "has_pairs"), [*((one, False) for one in STEPS), (plain, True)])
-def test_each_rank_steps_and_then_averages_in_its_group(
-    session, gossip, no_deadline, monkeypatch, take_step, has_pairs
-):
-    if has_pairs:
+@pytest.mark.parametrize(("take_step", "graph"), [*((one, "all") for one in STEPS), (plain, "pairs"), (plain, "hosts")])
+def test_each_rank_steps_and_then_averages_in_its_group(session, gossip, no_deadline, monkeypatch, take_step, graph):
+    if graph == "hosts":  # whose messages have parts
+        monkeypatch.setattr(crossing_transport, "MIN_PART_BYTES", 100)
+        monkeypatch.setattr(
+            "goco_mpi.run.gossip.program_rounds.CrossingTransport",
+            lambda _, *others, **options: crossing_transport.CrossingTransport(range(3), *others, **options),
+        )
+    if has_pairs := graph == "pairs":
         links = [[(0, other, 0.5), (other, 0, 0.5)] for other in (1, 2)]
         monkeypatch.setattr(gossip_steps, "groups", lambda *_: from_links(3, links))
 

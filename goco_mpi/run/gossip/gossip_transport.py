@@ -3,10 +3,11 @@
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import cast
+from typing import Any
 
 import numpy as np
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.exchange.channels import ReceiveChannel, SendChannel
 from goco_mpi.core.exchange.failure_detector import FailureDetector
 from goco_mpi.core.exchange.gossip_exchange import GossipExchange, Neighbor
@@ -28,6 +29,8 @@ FAILURE_CHECK_S = 0.05
 
 Arrives = Callable[[int, int], bool]
 """(source, round) -> whether the message arrives; scripted loss of messages."""
+Starter = Callable[[], MPI.Request]
+"""Starts the transfer of a buffer."""
 
 
 class GossipTransport:
@@ -88,13 +91,12 @@ class GossipTransport:
     ) -> Neighbor:
         """Open the channels to a neighbour, with one persistent request per buffer: cheaper to start than new ones."""
         buffers = np.zeros((2, HEADER_SIZE + n_numbers))
-        receives = [self._graph.Recv_init(buffer, rank, TAG) for buffer in buffers]
-        sends: dict[tuple[SendBuffer, bool], MPI.Prequest] = {}
+        receives = [self._prepare(self._graph.Recv_init, buffer, rank, index) for buffer in buffers]
+        sends: dict[tuple[SendBuffer, bool], Starter] = {}
         detector = FailureDetector()
-        self._persistent += receives
 
         def receive(buffer: int) -> MPI.Request:
-            return self._start(receives[buffer], index)
+            return receives[buffer]()
 
         def send(message: SendBuffer) -> MPI.Request:
             # A send to a rank that may be frozen completes only when received. MPI would otherwise buffer short
@@ -102,12 +104,16 @@ class GossipTransport:
             acknowledged = self._acknowledged or detector.suspect
             key = message, acknowledged
             if key not in sends:
-                prepare = self._graph.Ssend_init if acknowledged else self._graph.Send_init
-                sends[key] = cast("MPI.Prequest", prepare(message.data, rank, TAG))
-                self._persistent.append(sends[key])
-            return self._start(sends[key], self._degree + index)
+                create = self._graph.Ssend_init if acknowledged else self._graph.Send_init
+                sends[key] = self._prepare(create, message.data, rank, self._degree + index)
+            return sends[key]()
 
         return Neighbor(rank, SendChannel(send), ReceiveChannel(buffers, receive, n_values), detector, arrives)
+
+    def _prepare(self, create: Any, buffer: Array, rank: int, index: int) -> Starter:
+        """Create the persistent request for a buffer, which will have a place among those that are tested."""
+        self._persistent.append(request := create(buffer, rank, TAG))
+        return partial(self._start, request, index)
 
     def _start(self, request: MPI.Prequest, index: int) -> MPI.Request:
         request.Start()

@@ -9,6 +9,7 @@ import math
 import sys
 import time
 from collections.abc import Iterator
+from functools import partial
 from typing import Self, override
 
 import numpy as np
@@ -32,6 +33,7 @@ from goco_mpi.protocol.actions import Action, Compute, Wait
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
+from goco_mpi.run.gossip.crossing_transport import CrossingTransport
 from goco_mpi.run.gossip.gossip_connection import graph_communicator
 from goco_mpi.run.gossip.gossip_transport import FaultTolerantTransport, GossipTransport
 
@@ -75,8 +77,11 @@ class ProgramRounds(Observer):
         session, method, n_values = self._session, self._method, self._notes.entries.size
         rank, size = session.rank, method.message_size(0)
         peers = [peer for peer in self._peers if peer not in session.members.missing.ranks]
-        connect = FaultTolerantTransport if session.fault_tolerant else GossipTransport
-        self._transport = connect(self._graph, peers, n_values + size, n_values, session.poll_s, acknowledged=True)
+        distant = [peer for peer in peers if session.hosts[peer] != session.host]
+        connect = FaultTolerantTransport if session.fault_tolerant else partial(CrossingTransport, distant)
+        self._transport: GossipTransport = connect(
+            self._graph, peers, n_values + size, n_values, session.poll_s, acknowledged=True
+        )
         self._timetable = timetable = Timetable(self._schedule, rank, peers, MAX_AGE)
         options = GossipOptions(message_deadline(None), self._notes, timetable=timetable)
         self._exchange = GossipExchange(rank, self._transport.neighbors, size, options, time.perf_counter)
