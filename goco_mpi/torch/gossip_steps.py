@@ -37,6 +37,7 @@ from goco_mpi.torch.running_statistics import RunningStatistics
 from goco_mpi.torch.sampler import Sampler
 from goco_mpi.torch.schedule_hooks import ScheduleHooks
 from goco_mpi.torch.schedule_pace import LoopPlace
+from goco_mpi.torch.second_moments import SecondMoments
 from goco_mpi.torch.step_gain import StepGain
 from goco_mpi.torch.trained_parameters import parameters_of
 from goco_mpi.torch.training_state import TrainingState
@@ -84,8 +85,11 @@ class GossipSteps:
         session.on_all_ranks(self._check)
         exit_after_signal()
         self._gain = StepGain(self._mixed, session.size)
-        method = ParameterGossip(self._mixed, self._gain, bfloat16)
+        shards_differ = any(not sampler.has_random_shards for sampler in samplers)
+        moments = SecondMoments(self._mixed if shards_differ else [], self._trained.optimizers)
+        method = ParameterGossip(self._mixed, self._gain, moments, bfloat16)
         schedule = groups(session.size, 4 if session.size > 4 and method.n_bytes <= MAX_BYTES_IN_FOURS else 2)
+        moments.period = len(schedule.rounds)
         self._max_delay = MIN_GAP + 2 * len(schedule.rounds)
         self._best = [one for one in state.followers if isinstance(one, BestModel)]
         self._notes = RankNotes(

@@ -157,8 +157,12 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
 
     def _continue_from_saved(self) -> None:
         """Continue a run, which may have had another number of ranks."""
-        ring = self._ring if self._is_random else ()  # a rank with shards in order may lack the files of other ones
-        self._division = SampleDivision(self._size, self._n_ranks, self._replicas, self._seed, self._is_random, ring)
+        ring = (
+            self._ring if self.has_random_shards else ()
+        )  # a rank with shards in order may lack the files of other ones
+        self._division = SampleDivision(
+            self._size, self._n_ranks, self._replicas, self._seed, self.has_random_shards, ring
+        )
         self.seen = self._division.resume(np.array(self._saved["seen"], dtype=np.float64), self._saved.get("division"))
         self._n_ended, self._epoch = self._saved.get("epochs", 0), self._n_counted
         self._has_prefetched, self._is_between_epochs = False, "epochs" in self._saved
@@ -169,7 +173,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         self.progress = EpochProgress(self._size, self._n_ranks, n_samples)
 
     @property
-    def _is_random(self) -> bool:
+    def has_random_shards(self) -> bool:
         """Whether the shards are random. A state that only counts whole epochs has no shards of its own."""
         if self._shards is not None:
             return self._shards == "random"
@@ -491,11 +495,12 @@ def compare_samplers(session: "Session", samplers: Sequence[Sampler]) -> list[st
     notices = []
     for sampler in samplers:
         seeds, datasets = zip(
-            *session.comm.allgather((sampler._seed if sampler._is_random else None, sampler._data.state())), strict=True
+            *session.comm.allgather((sampler._seed if sampler.has_random_shards else None, sampler._data.state())),
+            strict=True,
         )
         if len(set(seeds)) > 1:
             raise InputError("Sampler needs the same seed and the same shards on all ranks. Do not add the rank to it.")
-        if sampler._is_random:
+        if sampler.has_random_shards:
             _require_same(datasets)
         sampler._data.keep_common(datasets)
         if sampler._stated_length not in (None, sampler._length):

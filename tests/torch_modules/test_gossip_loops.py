@@ -444,3 +444,25 @@ def test_a_loop_without_the_step_of_an_optimizer_is_refused(gossip, n_steps):
     if n_steps > 20:
         with pytest.raises(InputError):
             parallel.finish()
+
+
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.ranks(3)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("shards", ["in_order", "random"])
+def test_second_moments_are_averaged_if_the_shards_are_in_order(session, gossip, no_deadline, shards):
+    module = torch.nn.Linear(13, 3, bias=False)
+    optimizer = torch.optim.Adam(module.parameters(), betas=(0.9, 0.75))
+    gossip(module, optimizer, Sampler(DATASET, comm=session.comm.plain, shards=shards))
+    expected = np.zeros((3, 39))
+    for step in range(18):
+        (module.weight.sum() * (session.rank + 1)).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+        expected = 0.75 * expected + 0.25 * np.array([[1.0], [4.0], [9.0]])
+        if shards == "in_order":
+            eighth = expected[:, 5 * (step // 2 % 8) :][:, :5]  # three ranks have a period of two rounds
+            eighth[:] = eighth.mean(axis=0)
+    found = optimizer.state[module.weight]["exp_avg_sq"].flatten()
+    session.barrier()
+    np.testing.assert_allclose(found, expected[session.rank], rtol=0.02)

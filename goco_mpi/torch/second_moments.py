@@ -1,0 +1,60 @@
+"""Average Adam's second moment between ranks whose shards differ, an eighth of it in each message.
+
+A rank that never sees some class has tiny gradients for its parameters. Adam would enlarge them to steps of the usual
+length, which undo those of the ranks that have the class.
+"""
+
+import itertools
+import math
+from collections.abc import Iterator, Sequence
+
+import torch
+
+N_SLICES, NAME = 8, "exp_avg_sq"
+TYPE = torch.bfloat16
+
+
+class SecondMoments:
+    """The slices of the second moments in a message, after their number. Missing ones are NaN.
+
+    Parameters
+    ----------
+    parameters : sequence of Tensor
+    optimizers : sequence of Optimizer
+
+    Attributes
+    ----------
+    size : int
+        Numbers in a message.
+    period : int
+        Rounds in which the messages have the same slice, so that it reaches all ranks.
+    """
+
+    def __init__(self, parameters: Sequence[torch.Tensor], optimizers: Sequence[torch.optim.Optimizer]) -> None:
+        self._parameters, self._optimizers, self.period = parameters, optimizers, 1
+        lengths = [math.ceil(one.numel() / N_SLICES) for one in parameters]
+        self._bounds = list(itertools.accumulate(lengths, initial=1))
+        self.size = self._bounds[-1]
+
+    def write(self, round_: int, out: torch.Tensor) -> None:
+        """Write the slice of a round into a message."""
+        out.fill_(math.nan)
+        out[0] = round_ // self.period % N_SLICES
+        for moments, part in self._slices(out):
+            part.copy_(moments)
+
+    def mix(self, message: torch.Tensor, weight: float) -> None:
+        """Move this rank's moments by a weight towards those in a message."""
+        for moments, part in self._slices(message):
+            theirs = part.to(moments)
+            moments.lerp_(torch.where(theirs.isfinite(), theirs, moments), weight)
+
+    def _slices(self, message: torch.Tensor) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+        number = int(message[0])
+        for parameter, (first, last) in zip(self._parameters, itertools.pairwise(self._bounds), strict=True):
+            for optimizer in self._optimizers:
+                moments = optimizer.state.get(parameter, {}).get(NAME)
+                if type(moments) is torch.Tensor and moments.is_floating_point() and moments.shape == parameter.shape:
+                    own = moments.as_strided([moments.numel()], [1])[number * (last - first) :][: last - first]
+                    yield own, message[first : first + len(own)]
+                    break
