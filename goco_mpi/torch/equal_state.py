@@ -46,7 +46,10 @@ def values_for(purpose: str, pairs: Sequence[tuple[str, Any]]) -> list[Any]:
     """
     for other, _ in pairs:
         if other != purpose:
-            raise RunError(f"All ranks must make the same collective calls. Got {purpose} here, and {other} elsewhere.")
+            raise RunError(
+                f"All ranks must make the same collective calls. Got {purpose} here, and {other} elsewhere. A late "
+                "rank skips batches, so log a value with sync_dist=True in every batch, or without that option."
+            )
     return [value for _, value in pairs]
 
 

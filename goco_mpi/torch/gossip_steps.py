@@ -9,6 +9,7 @@ loss needs no weights.
 """
 
 import contextlib
+import sys
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -353,7 +354,7 @@ class GossipSteps:
         """Wait for all ranks, give them the mean of their parameters, and remove the hooks. Collective."""
         self.schedules.complete()
         self.abandon()
-        self.exchange(FINISH, None)
+        self.exchange(FINISH, None, place=(sys.maxsize,))
         if self._files is not None:
             self._files.finish()
         self._warn_of_lost_samples()

@@ -4,12 +4,12 @@ They meet before a validation, a checkpoint and the end of an epoch, after which
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import torch
-from lightning.pytorch.callbacks import Callback
 
 from goco_mpi.errors import InputError
+from goco_mpi.torch.lightning_batch_end import BatchEndHooks
 from goco_mpi.torch.lightning_clocks import LightningClocks
 from goco_mpi.torch.lightning_progress import LightningProgress
 from goco_mpi.torch.parallel_steps import ParallelSteps
@@ -86,10 +86,11 @@ class MeanMeetings:
         self._clocks.release()
 
 
-class GossipMeetings(Callback):  # type: ignore[misc]  # lightning may not be installed here
+class GossipMeetings:
     """With GOCO, the first rank that comes to a meeting ends the rounds, and the others join it after their next step.
 
-    All then have the mean of the parameters, and the counters of the first rank.
+    All then have the mean of the parameters, and the counters of the rank that is furthest. They meet after the
+    program's hooks of a batch, which may stop the training. A ``ModelCheckpoint`` then acts after the meeting.
 
     Attributes
     ----------
@@ -108,7 +109,7 @@ class GossipMeetings(Callback):  # type: ignore[misc]  # lightning may not be in
         self._samplers = samplers
         self._is_together = steps.has_meetings = True
         self._step_before = trainer.global_step
-        trainer.callbacks.insert(0, self)  # before those that save or stop
+        self._hooks = BatchEndHooks(trainer, self._batch_ended, self._epoch_broken_off)
 
     def batch_begins(self) -> None:
         """Note that the ranks part."""
@@ -122,21 +123,36 @@ class GossipMeetings(Callback):  # type: ignore[misc]  # lightning may not be in
     def backward_ended(self) -> None:
         """Do nothing."""
 
-    def on_train_batch_end(self, trainer: Any, *_: Any) -> None:
+    def _batch_ended(self) -> None:
         """Meet the other ranks, if this one or another needs them."""
-        progress, steps = self._progress, self.steps
-        step = trainer.global_step if trainer.global_step > self._step_before else None
-        expired = self._clocks.expired() if step is not None else []
-        if not (steps.is_awaited or any(expired) or progress.stops_early or progress.needs_all_ranks(step)):
+        progress, step = self._progress, self._trainer.global_step
+        has_stepped = step > self._step_before
+        expired = self._clocks.expired() if has_stepped else []
+        is_due = any(expired) or (has_stepped and self._hooks.is_time_to_save) or progress.stops_early
+        if not (self.steps.is_awaited or is_due or progress.needs_all_ranks(step if has_stepped else None)):
             return
-        news = steps.meet(progress.place, (trainer.should_stop, *(expired or (False, False))))
-        should_stop, *expired = map(any, zip(*news or [(True, False, False)], strict=True))
-        trainer.should_stop, self._is_together = should_stop, True
-        self._clocks.agree(*expired)
+        if self._meet(_Wishes(self._trainer.should_stop, False, *expired)).breaks_off:
+            raise StopIteration  # by which Lightning ends an epoch
+        self._hooks.save_checkpoints()
+
+    def _epoch_broken_off(self) -> None:
+        if not self._is_together:
+            self._meet(_Wishes(self._trainer.should_stop, breaks_off=True))
+
+    def _meet(self, own: _Wishes) -> _Wishes:
+        """Meet all ranks, and return the wishes that any of them has."""
+        trainer, had_stepped = self._trainer, self._trainer.global_step > self._step_before
+        news = self.steps.meet(self._progress.place, (own, self._hooks.synced_values()))
+        wishes, values = zip(*news or [(_Wishes(stops=True), {})], strict=True)
+        common = _Wishes(*map(any, zip(*wishes, strict=True)))
+        trainer.should_stop, self._is_together = common.stops or common.is_out_of_time, True
+        self._hooks.average_synced(values)
+        self._clocks.agree(common.validates, stops=False)
         self._clocks.begin_batch(is_step=True)
         self._drop_prefetched()
-        if step is not None and not progress.is_step:  # this rank goes on in the middle of an accumulation
+        if had_stepped and not self._progress.is_step:  # this rank goes on in the middle of an accumulation
             trainer.lightning_module.zero_grad()
+        return common
 
     def _drop_prefetched(self) -> None:
         for sampler in self._samplers if self._progress.is_last_batch else []:
@@ -152,7 +168,7 @@ class GossipMeetings(Callback):  # type: ignore[misc]  # lightning may not be in
         """
         if self._is_together:
             return self.steps.exchange(purpose, value)
-        if is_needed and purpose != "reduce" and self._progress.is_in_batch and self._trainer.world_size > 1:
+        if is_needed and purpose != "reduce" and self._trainer.world_size > 1:
             raise InputError(
                 f"LightningStrategy(method='goco') has no {purpose} in a training batch, as the ranks are at different "
                 "batches. Move the call to the end of the epoch, or leave out method."
@@ -160,6 +176,15 @@ class GossipMeetings(Callback):  # type: ignore[misc]  # lightning may not be in
         return None
 
     def release(self) -> None:
-        """Give the trainer its clocks and its list of callbacks back."""
+        """Give the trainer its clocks and its loop back."""
         self._clocks.release()
-        self._trainer.callbacks.remove(self)
+        self._hooks.remove()
+
+
+class _Wishes(NamedTuple):
+    """Whether a rank wants to end the training or the epoch, and what `LightningClocks.expired` says."""
+
+    stops: bool
+    breaks_off: bool = False
+    validates: bool = False
+    is_out_of_time: bool = False

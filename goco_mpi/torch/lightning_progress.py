@@ -1,4 +1,4 @@
-"""The place of a rank in Lightning's training loop. Only this file reads the private counters of that loop."""
+"""The place of a rank in Lightning's training loop. Only this file reads its private counters."""
 
 import math
 from typing import Any

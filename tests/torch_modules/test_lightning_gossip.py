@@ -1,6 +1,9 @@
 """LightningStrategy(method="goco") on real ranks."""
 
+import datetime
+import gc
 import time
+import weakref
 from pathlib import Path
 
 import numpy as np
@@ -40,12 +43,20 @@ def fit(session, directory):
 
         def training_step(self, batch, number):
             self.batches.append(batch)
-            self.each_batch(self, number)
+            if self.place == "step":
+                self.each_batch(self, number)
             if self.automatic_optimization:
                 return self.loss(batch)
             self.optimizers().zero_grad()
             self.manual_backward(self.loss(batch))
             return self.optimizers().step()
+
+        def on_train_batch_start(self, batch, number):
+            return self.each_batch(self, number) if self.place == "start" else None
+
+        def on_train_batch_end(self, outputs, batch, number):
+            if self.place == "end":
+                self.each_batch(self, number)
 
         def validation_step(self, batch, number):
             if not self.trainer.sanity_checking:
@@ -56,11 +67,14 @@ def fit(session, directory):
             optimizer = torch.optim.SGD([one for one in self.parameters() if one.requires_grad], 0.05, momentum=0.5)
             return [optimizer], [torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5)]
 
-    def train(each_batch=lambda module, number: None, resume=None, loader=None, is_manual=False, **options):
+    def train(
+        each_batch=lambda module, number: None, resume=None, loader=None, is_manual=False, place="step", **options
+    ):
         quiet = {"logger": False, "enable_progress_bar": False, "enable_model_summary": False}
         strategy = LightningStrategy(method="goco")
         trainer = lightning.Trainer(strategy=strategy, default_root_dir=directory, **quiet, **options)
         module = Module(each_batch, is_manual)
+        module.place = place
         batches = loader(data) if loader else DataLoader(data, 2, sampler=Sampler(data))
         trainer.fit(module, batches, DataLoader(data, len(data)), ckpt_path=resume)
         assert len(set(map(str, session.comm.allgather(module.body.weight.tolist())))) == 1
@@ -186,3 +200,51 @@ def test_a_batch_that_needs_the_values_of_other_ranks_is_refused(fit):
     with pytest.raises(InputError, match="has no all_gather in a training batch"):
         fit(lambda module, number: number or module.all_gather(1.0), max_epochs=1)
     _finish_all()
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("place", "expected"), [("end", [7]), ("start", [7, 14])])
+def test_a_hook_ends_the_training_or_the_epoch_beside_a_slow_rank(fit, session, place, expected):
+    def end(module, number):
+        time.sleep(0.1 * (session.rank == 0))
+        if number == 6 and place == "end":
+            module.log("rank", float(session.rank), sync_dist=True)
+            module.trainer.should_stop = True
+        return -1 if number == 7 else None
+
+    _, trainer = fit(end, max_epochs=2, place=place, limit_val_batches=0)
+    assert trainer.global_step == expected[-1]
+    (path,) = set(session.comm.allgather(trainer.checkpoint_callback.best_model_path))
+    assert Path(path).name == f"epoch={len(expected) - 1}-step={expected[-1]}.ckpt"
+
+
+@pytest.mark.usefixtures("no_deadline")
+def test_all_ranks_agree_on_checkpoints_by_the_clock_and_by_a_metric(fit, session, directory):
+    import torch
+    from lightning.pytorch.callbacks import ModelCheckpoint
+
+    timed = ModelCheckpoint(directory / "timed", "{rank:.1f}", train_time_interval=datetime.timedelta(hours=1))
+
+    def let_time_pass(module, number):
+        module.log("rank", float(session.rank), sync_dist=True)
+        if (session.rank, number) == (0, 4):
+            timed._last_time_checked -= 7200.0
+
+    fit(let_time_pass, max_epochs=1, callbacks=[timed])
+    assert timed.best_model_path == str(directory / "timed" / "rank=1.0.ckpt")
+    assert torch.load(timed.best_model_path)["global_step"] in (5, 6)
+
+
+def test_a_meeting_frees_the_buffers_without_the_garbage_collector(fit):
+    buffers = []
+
+    def watch(module, number):
+        rounds = module.trainer.strategy._meetings.steps._rounds
+        buffers.extend(weakref.ref(one.receive._vectors[0].base) for one in rounds._exchange.neighbors)
+        assert len({id(one()) for one in buffers if one() is not None}) == len(rounds._exchange.neighbors)
+
+    gc.disable()
+    try:
+        fit(watch, max_epochs=3)
+    finally:
+        gc.enable()

@@ -180,6 +180,10 @@ class GossipTransport:
         for request in self._persistent:
             request.Free()
 
+    def release(self) -> None:
+        """Give up the buffers after `close`. The channels refer to this object, which would keep them for long."""
+        self.neighbors, self._persistent, self._exchange = [], [], None
+
     def _drop(self, ranks: list[int]) -> bool:
         """Close the channels to ranks that have failed or were excluded; return whether there are any."""
         if ranks and self._exchange is not None:

@@ -192,6 +192,7 @@ class ProgramRounds(Observer):
     def begin_again(self) -> None:
         """Begin further rounds, without the ranks that are missing. It waits for no rank."""
         self._first_round, self._bytes_before = self.step, self.bytes_sent
+        self._transport.release()
         self._begin()
 
     def close(self) -> None:
