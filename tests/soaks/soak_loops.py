@@ -16,7 +16,13 @@ GRADIENT_S, N_FEATURES, BATCH = 5e-3, 8, 4
 def train(seed: int, n_runs: int, kills: bool) -> None:
     """Make several runs."""
     from goco_mpi.mpi.session import Session
+    from goco_mpi.run.gossip import program_rounds
+    from goco_mpi.run.gossip.crossing_transport import CrossingTransport
 
+    if seed % 2:  # long messages then have parts, as between hosts
+        program_rounds.CrossingTransport = lambda _, graph, peers, *rest, **options: CrossingTransport(
+            peers, graph, peers, *rest, **options
+        )
     rng = np.random.default_rng(seed)
     with Session() as session:
         for _ in freezing_starts.runs(session.comm, n_runs):
@@ -33,9 +39,10 @@ def one_loop(session, rng) -> None:
     slowness = rng.choice([1.0, 1.0, 1.0, 3.0, 10.0], (2, size))
     x, truth = torch.tensor(rng.normal(size=(n_rows, N_FEATURES))), torch.tensor(rng.normal(size=N_FEATURES))
     model = torch.nn.Linear(N_FEATURES, 1, bias=False).double()
-    model.unused = torch.nn.Parameter(torch.zeros(int(rng.choice([1, 20_000, 1_200_000], p=[0.6, 0.3, 0.1]))))
+    model.unused = torch.nn.Parameter(torch.zeros(int(rng.choice([1, 20_000, 1_200_000], p=[0.5, 0.25, 0.25]))))
     optimizer = (torch.optim.Adam if rng.random() < 0.7 else torch.optim.SGD)(model.parameters(), 0.1)
-    sampler, best = goco.Sampler(range(n_rows), int(rng.integers(2, 4))), goco.BestModel(model)
+    sampler = goco.Sampler(range(n_rows), int(rng.integers(2, 4)), shards=rng.choice(["random", "in_order"]).item())
+    best = goco.BestModel(model)
     loader = torch.utils.data.DataLoader(range(n_rows), BATCH, sampler=sampler, drop_last=bool(rng.random() < 0.5))
     schedule = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, n_epochs * len(loader))
     has_halves, n_drawn = bool(rng.random() < 0.3), 0
