@@ -1,10 +1,13 @@
 """A job ends with its model although a rank never comes back, and a healthy job is left alone."""
 
+import inspect
 import os
 import shutil
 import signal
 import time
+from pathlib import Path
 
+import freezing_rank
 import numpy as np
 import pytest
 from experiment_tables import plain
@@ -322,3 +325,14 @@ def test_the_limit_must_be_a_positive_number(monkeypatch, text):
     monkeypatch.setitem(os.environ, "GOCO_SHUTDOWN_S", text)
     with pytest.raises(goco_mpi.InputError, match="GOCO_SHUTDOWN_S must be a number of seconds above 0"):
         goco_mpi.train(plain())
+
+
+def test_the_functions_in_which_these_ranks_freeze_exist():
+    def names_in(code):
+        yield code.co_qualname
+        for inner in filter(inspect.iscode, code.co_consts):
+            yield from names_in(inner)
+
+    files = Path(freezing_rank.PACKAGE).rglob("*.py")
+    known = {name for file in files for name in names_in(compile(file.read_text(), file, "exec"))}
+    assert {name for names, _ in freezing_rank.MOMENTS.values() for name in names} - known == set()

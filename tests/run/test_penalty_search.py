@@ -78,7 +78,7 @@ def test_search_ends_beside_the_best_ridge(experiment, monkeypatch, effect):
 
 @pytest.mark.medium
 def test_search_passes_its_limit_while_the_gains_are_large(experiment, monkeypatch):
-    monkeypatch.setattr("goco_mpi.config.layout.FITS_OF_SEARCH", 3)
+    monkeypatch.setattr("goco_mpi.config.solver_plans.FITS_OF_SEARCH", 3)
     result = goco.train(experiment(orders(1000, 60, 5.0), "least_squares", "price"))
     values, losses = curve(result)
     of_least_squares = 0.5 * (1.0 + 120 / 800)  # noise of variance 1, and 120 coefficients from 800 rows

@@ -227,7 +227,8 @@ def test_the_test_score_and_the_coefficients_of_goco_are_those_of_its_saved_mode
     session.from_root(lambda: (write(case.table, case.data["source"]), write(case.table[case.table.key == 2], latest)))
     data = case.data | {"time": "key", "test_fraction": 0.25, "standardize": case.entry == "scaled run"}
     method = {"kind": "goco", "preconditioned": True, "average": True, "late_gradients": "wait"}
-    goco.train({"rounds": 60, "data": data, "model": model_keys(case), "method": method}, out="out")
+    model = model_keys(case) | {"refit": False}  # the saved model would otherwise have seen the test rows
+    goco.train({"rounds": 60, "data": data, "model": model, "method": method}, out="out")
     right = printed_scores(session, "out", latest)
     assert_recorded(read_run(folder / "out").run["result"], right, case)
     assert_shown(folder, case._replace(table=case.table[case.table.key < 2]))

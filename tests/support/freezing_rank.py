@@ -14,7 +14,7 @@ from pathlib import Path
 
 import goco_mpi
 
-STEPS = "StandbySum._end_round", "RankRounds._current_encoding", "PartialMeans.average_with_note"
+STEPS = "StandbySum._end_round", "GradientWork.start", "TurnWork.start", "PartialMeans.average_with_note"
 MOMENTS = {
     "before loading": (("_load_rows",), 1),
     "timing": (("_times_of_all",), 1),
