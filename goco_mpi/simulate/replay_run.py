@@ -237,7 +237,8 @@ class _Replays:
         if not any(self._run.run["result"]["rounds"]):
             path = str(self._run.path)
             raise InputError(f"{path!r} was stopped before its first round, so there is nothing to replay.")
-        self._is_resumed = any(one.step for one in self._starts() or ())  # after a stop in the set-up, it began anew
+        # A run that was stopped in its set-up has started again at step 0, which is no resume.
+        self._is_resumed = any(one.step for one in self._starts() or ())
 
         def replayed(disturbed: bool) -> Array:
             sums = PreconditionerSetUp(self._layout, self._locals, self._start, disturbed)

@@ -111,7 +111,7 @@ class LightningProgress:
 
     @property
     def place(self) -> tuple[int, ...]:
-        """How far this rank has come."""
+        """The epoch, whether its last batch has begun, and its number of batches so far. A later place is larger."""
         return self._trainer.current_epoch, self.is_last_batch, self._epoch.batch_progress.current.ready
 
     @property

@@ -74,7 +74,7 @@ class Family:
         return placement_kind == PlacementConfig().kind and self.uses("placement.nodes", (), kind)
 
     def needs_nodes(self, n_hosts: int, n_ranks: int) -> bool:
-        """Return whether the placement needs the nodes of the ranks. Otherwise none is better than another one."""
+        """Return whether the placement depends on the hosts: only if there are several, and some ranks share one."""
         return 1 < n_hosts < n_ranks
 
     def with_graph_and_placement(self, config: RunConfig) -> RunConfig:
