@@ -224,9 +224,6 @@ def minimize(
     The default learning rate of gossip is the inverse of the objective's curvature at ``x0``. Choose a learning rate if
     the curvature is larger elsewhere, such as ``method={"learning_rate": 0.1}``. Gradients may be random.
 
-    Messages are received between the gradients of two shards. If the gradient of one shard takes longer than the other
-    ranks wait, ``method={"progress_thread": True}`` receives messages during the gradient.
-
     Examples
     --------
     >>> import numpy as np

@@ -7,6 +7,8 @@ from typing import Any
 
 from goco_mpi.config.data_keys import WITHOUT_LOOK, DataConfig
 from goco_mpi.config.schema import ModelConfig, RunConfig, is_own_model, replace
+from goco_mpi.core.methods import method_class
+from goco_mpi.core.methods.options import GossipOptions, owner_of
 from goco_mpi.errors import InputError
 
 MAX_AGE = 2
@@ -79,12 +81,16 @@ def _unused_keys(config: RunConfig) -> Iterator[str]:
 
 
 def with_short_max_age(config: RunConfig, given: Mapping[str, Any]) -> RunConfig:
-    """Give GOCO with copies `MAX_AGE`, unless the ``given`` options of the method say otherwise."""
-    has_copies = config.placement.replication != 1 and config.placement.kind != "uncoded"
-    is_chosen = "max_age" in given or given.get("age_grows") or given.get("late_messages", "use_older") != "use_older"
-    if not (config.model.is_own and config.method.kind == "goco" and has_copies) or is_chosen:
+    """Give `MAX_AGE` to GOCO and its baselines alike, unless the ``given`` options of the method say otherwise.
+
+    Methods that conserve a sum or compress their messages need the old ones.
+    """
+    options, key = config.method, "method.max_age"
+    is_plain = owner_of(options, "max_age") is GossipOptions and not method_class(options.kind).restarts
+    is_chosen = "max_age" in given or key in config.decided or given.get("age_grows")
+    if not (config.model.is_own and is_plain and options.late_messages == "use_older") or is_chosen:
         return config
-    return replace(config, method=replace(config.method, max_age=MAX_AGE))
+    return config.with_decided({key: MAX_AGE})
 
 
 def with_checksum(config: RunConfig) -> RunConfig:

@@ -26,7 +26,7 @@ from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.received_weights import Given, Tally
 from goco_mpi.core.vector_rounds import VectorRounds
 from goco_mpi.protocol.actions import Action
-from goco_mpi.protocol.attendance import Attendance
+from goco_mpi.protocol.attendance import Attendance, growing_age
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.observed_rounds import has_diverged
 from goco_mpi.protocol.observer import Observer
@@ -150,7 +150,14 @@ class RankRounds(VectorRounds):
         seconds = self.clock() - began_s - (self.counts.wait_s - waited_s)
         self._count_work(seconds)
         deadline.observe(seconds)  # a gradient that was cut counts with the time until then
-        return gradients.finish() if action.done else gradients.cut()
+        return gradients.finish() if action.done and self._is_heard() else gradients.cut()
+
+    def _is_heard(self) -> bool:
+        """Return whether the neighbours will mix the next message. If not, replicas must take the shards over."""
+        if not (age := self.exchange.age_on_arrival()) or self.worker.method.restarts:
+            return True
+        mixing = self.worker.mixing
+        return age <= (growing_age(self.round) if mixing.age_grows else mixing.max_age)
 
     def _step_and_mix(
         self, gradient: FinishedGradient | None, wait: bool = True, sends: bool = True

@@ -524,7 +524,7 @@ def check_same_experiment(
     read = recorded_config if kind == config.method.kind else readable_config
     before = flat(to_dict(read(recorded["config"]))) | {"method.kind": kind}
     now = flat(to_dict(with_rates(config)))
-    free = {"decided", "data.encoding", *keys_of_other_meaning(recorded["config"])}
+    free = {"decided", "data.encoding", "method.progress_thread", *keys_of_other_meaning(recorded["config"])}
     free.update(family_of(config.method.kind).keys_free_on_resume)
     if data_identity.identity_in(recorded) and config.data.source not in NO_PATHS:  # the rows will be compared instead
         free |= {"data.source", *["data.target"] * os.path.isfile(config.data.target or "")}  # noqa: PTH113

@@ -52,6 +52,8 @@ def _as_recorded(config: RunConfig, recorded: RunConfig, is_study: bool) -> RunC
     keys = [key for key in recorded.decided if is_open(key)]
     if config.method.kind == recorded.method.kind:
         keys += [key for key in (*CONVERGING_KEYS, "method.learning_rate_scale") if key in config.decided]
+        if "method.max_age" in config.decided:
+            keys += [key for key in ("method.max_age", "method.age_grows") if key in known]
     decided = config.with_decided({key: value_of(recorded, key) for key in keys})
     options = recorded.data.reader_options
     if ReaderOption.UNCHECKED_QUOTES in options and config.data.quotes == UNCHECKED and recorded.data.quotes is True:

@@ -67,12 +67,21 @@ def member_tables(given: Mapping[str, Any], rules: Rules, method_keys: Container
     found = without_search({"edition": rules.edition, **given})
     if "preconditioned" in method_keys:  # gossip was plain by default, and had fewer rounds
         found = {"rounds": 200, **found, "method": {"preconditioned": False, **found.get("method", {})}}
+    if ".py:" in str(found.get("model", {}).get("kind")) and not _had_short_max_age(found):
+        found["decided"] = ["method.max_age"]
     if isinstance(data := found.setdefault("data", {}), dict):
         if (options := given_options(given)) is None:
             options = [name for name in rules.options if name != _STRICT]
         is_loose = data.get("loose_forms", _STRICT not in rules.options)
         data["reader_options"] = [*options, *_OF_EDITION_1 * (found["edition"] == 1), *[_STRICT] * (not is_loose)]
     return found
+
+
+def _had_short_max_age(tables: Tables) -> bool:
+    """Return whether 0.6.0 gave a model of the user the limit of 2 rounds, which only GOCO with replicas got."""
+    placement = tables.get("placement", {})
+    has_replicas = placement.get("replication") != 1 and placement.get("kind") != "uncoded"
+    return has_replicas and tables.get("method", {}).get("kind", "goco") == "goco"
 
 
 def has_plain_rates(recorded: Mapping[str, Any]) -> bool:
@@ -84,6 +93,8 @@ def comparable(keys: Mapping[str, Any], are_rates_plain: bool) -> dict[str, Any]
     """Return the keys of a checked experiment, with dots, in a form that all releases share."""
     found = {key: value for key, value in keys.items() if key not in _DEFAULTS or value not in (None, _DEFAULTS[key])}
     found.pop("data.encoding", None)  # these releases have guessed it, and the sweep file may now name it
+    if found.get("method.progress_thread") is False:  # their default
+        found["method.progress_thread"] = None
     if found["data.quotes"] is True and "unchecked_quotes" in found["data.reader_options"]:
         found["data.quotes"] = "unchecked"
     if are_rates_plain:

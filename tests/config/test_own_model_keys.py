@@ -21,9 +21,11 @@ def test_own_model_has_goco_by_default(read, tmp_path):
     assert parse_config(to_dict(config)) == config
 
 
-def test_only_goco_with_copies_has_a_short_max_age(read):
+def test_goco_and_its_baselines_have_one_short_max_age(read):
     assert (read().method.max_age, read().method.age_grows, read("method.max_age=9").method.max_age) == (2, False, 9)
-    for key in ("method.late_messages=skip", "placement.replication=1", "method.kind=dgd"):
+    for key in ("placement.replication=1", "method.kind=dgd", "method.kind=qg_momentum"):
+        assert read(key).method.max_age == 2
+    for key in ("method.late_messages=skip", "method.kind=push_pull", "method.kind=choco"):
         assert read(key).method.max_age == 30
     assert parse_config({"method": {"kind": "goco"}}).method.max_age == 30
 

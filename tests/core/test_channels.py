@@ -350,11 +350,11 @@ def test_after_the_last_message_no_receive_is_posted(link: FakeLink, channel: Re
 
 def test_the_parts_of_a_message_do_not_overlap() -> None:
     message = SendBuffer(N_PARAMS, N_VALUES)
-    status = SenderStatus(stopped=True, n_failed=4, checkpoint_id=5, stop_round=6)
+    status = SenderStatus(stopped=True, n_failed=4, checkpoint_id=5, stop_round=6, pace_s=0.5)
     message.write_header(1, 2, 3.0, status)
     message.values[:] = [7.0, 8.0]
     message.params[:] = [9.0, 10.0, 11.0]
-    assert message.data.tolist() == [1.0, 2.0, 3.0, 0.0, 0.0, 1.0, 4.0, 5.0, 6.0, 7.0, 8.0, 9.0, 10.0, 11.0]
+    assert message.data.tolist() == [1.0, 2.0, 3.0, 0.0, 0.0, 1.0, 4.0, 5.0, 6.0, 0.5, 7.0, 8.0, 9.0, 10.0, 11.0]
     assert SendBuffer(N_PARAMS).values.size == 0
     # The receiver reads the same numbers.
     link = FakeLink(N_VALUES)

@@ -8,9 +8,11 @@ import numpy as np
 import pytest
 from driven_gossip import Gossip, ring
 
+from goco_mpi import minimize
 from goco_mpi.config.reading import parse_config
 from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.session import Session
+from goco_mpi.run.gossip.gossip_transport import GossipTransport
 from goco_mpi.run.setup import Control
 from goco_mpi.run.training import train_experiment
 
@@ -211,3 +213,24 @@ def test_a_run_with_the_thread_ends_in_the_same_parameters(session: Session, lat
     if without is not None:
         assert np.abs(without).max() > 1e-3
         np.testing.assert_array_equal(with_thread, without)
+
+
+@pytest.mark.mpi(min_size=2)
+def test_long_messages_arrive_during_a_gradient_by_default(session: Session, monkeypatch) -> None:
+    exchanges, heard, attach = [], [], GossipTransport.attach
+    monkeypatch.setattr(GossipTransport, "attach", lambda *both: (exchanges.append(both[1]), attach(*both)))
+
+    class Waiting:
+        def loss(self, x, shard):
+            return 0.5 * float(x @ x)
+
+        def gradient(self, x, shard, out):
+            if session.rank == 0 and exchanges and not heard:
+                end = time.monotonic() + GUARD_S
+                while exchanges[0].newest_round < 10 and time.monotonic() < end:
+                    time.sleep(0.001)
+                heard.append(exchanges[0].newest_round)
+            out[:] = x
+
+    minimize(Waiting(), np.ones(LARGE // 10), shards=range(8), method={"learning_rate": 0.1}, rounds=20)
+    assert min(session.gather(heard)[0]) >= 10

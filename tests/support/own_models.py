@@ -49,6 +49,30 @@ data = { partition = "by_label", shards = 6 }
 method = { learning_rate = 0.5, batch_size = 16 }
 record.every = 10
 """
+SHARES = """\
+import numpy as np
+
+
+class Shares:
+    '''The rows of shard k pull towards unit vector k. Parameter k is therefore the share of that shard.'''
+
+    def __init__(self, seed, size=8):
+        self.x0, self.targets = np.zeros(size), np.repeat(np.arange(8.0), 8)
+
+    def loss(self, x, rows, weights):
+        return weights @ ((x[:8] - np.eye(8)[rows // 8]) ** 2).sum(axis=1) / 2
+
+    def gradient(self, x, rows, weights, out, seed):
+        out[:] = 0.0
+        out[:8] = weights @ (x[:8] - np.eye(8)[rows // 8])
+"""
+SHARES_EXPERIMENT = """
+rounds = 200
+model.kind = "shares.py:Shares"
+data = { partition = "by_label", shards = 8 }
+method = { learning_rate = 0.05, batch_size = 8 }
+topology.kind = "complete"
+"""
 IN_BUILD, IN_GRADIENT = "    return model\n", "        self.n_calls += 1\n"
 LIMIT_S = 120
 WITH_RESULT = 0, 4
@@ -86,6 +110,13 @@ def write(directory, in_build="", in_gradient="", replaced=("", "")):
     (directory / "e.toml").write_text(EXPERIMENT)
     np.save(directory / "rows.npy", table())
     return [line.strip() for line in source.splitlines()]
+
+
+def write_shares(directory):
+    """Write a model whose parameters are the shares of the shards in the result. Return its experiment."""
+    (directory / "shares.py").write_text(SHARES)
+    (directory / "shares.toml").write_text(SHARES_EXPERIMENT)
+    return directory / "shares.toml"
 
 
 def place(lines, statement):

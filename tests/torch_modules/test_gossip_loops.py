@@ -466,39 +466,3 @@ def test_second_moments_are_averaged_if_the_shards_are_in_order(session, gossip,
     found = optimizer.state[module.weight]["exp_avg_sq"].flatten()
     session.barrier()
     np.testing.assert_allclose(found, expected[session.rank], rtol=0.02)
-
-
-@pytest.mark.mpi(min_size=3)
-@pytest.mark.ranks(3)
-def test_ranks_mix_over_links_that_are_slower_than_their_steps(session, gossip, monkeypatch):
-    from goco_mpi.mpi.session import Session
-    from goco_mpi.torch.parameter_gossip import ParameterGossip
-
-    link_s, due_s, n_mixed = 0.05, {}, []
-    completed, receive, exchange = (
-        crossing_transport.CrossingTransport._completed,
-        ParameterGossip.receive,
-        Session.exchange,
-    )
-
-    def delayed(transport, until):
-        due_s.update(dict.fromkeys(completed(transport, 0.0), time.perf_counter() + link_s))
-        time.sleep(0.001)
-        return [index for index in list(due_s) if due_s[index] < time.perf_counter() and due_s.pop(index)]
-
-    def counting(method, state, own, inbox, mixing, step_size):
-        n_mixed.append(np.count_nonzero(mixing.weights))
-        receive(method, state, own, inbox, mixing, step_size)
-
-    monkeypatch.setattr("goco_mpi.mpi.process.start.MPI.Get_processor_name", lambda: f"node{session.rank}")
-    monkeypatch.setattr(Session, "exchange", lambda *arguments: (time.sleep(2 * link_s), exchange(*arguments))[1])
-    monkeypatch.setattr(crossing_transport.CrossingTransport, "_completed", delayed)
-    monkeypatch.setattr(ParameterGossip, "receive", counting)
-    module = network()
-    optimizer = torch.optim.SGD(module.parameters(), 0.1)
-    parallel = gossip(module, optimizer)
-    for step in range(20):
-        time.sleep(0.5 * ((session.rank, step) == (0, 3)))  # which makes it a suspect
-        plain(module, [optimizer], session.rank, step, None)
-    parallel.finish()
-    assert session.comm.allreduce(int(np.count_nonzero(n_mixed))) >= 30

@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, override
 
 from goco_mpi.compute.vectors import Array
@@ -10,6 +10,7 @@ from goco_mpi.core.exchange.channels import ReceiveChannel, SendChannel
 from goco_mpi.core.exchange.failure_detector import FailureDetector
 from goco_mpi.core.exchange.grace import Grace, Unevenness
 from goco_mpi.core.exchange.messages import RUNNING, SendBufferPool, SenderStatus
+from goco_mpi.core.exchange.slow_links import Link, SlowLinks
 from goco_mpi.core.exchange.vector_exchange import MAX_ROUNDS_BEHIND, VectorExchange
 from goco_mpi.core.exchange.wait_policy import WaitPolicy
 from goco_mpi.core.latest_values import LatestValues
@@ -36,6 +37,7 @@ class Neighbor:
         Arrival time of its newest message.
     postponed : bool
         Whether a message has arrived that must only be taken in in a later round.
+    link : Link
     """
 
     rank: int
@@ -45,6 +47,10 @@ class Neighbor:
     arrives: Callable[[int], bool] | None = None
     arrived_s: float = math.nan
     postponed: bool = False
+    link: Link = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.link = Link(self.receive)
 
     @property
     def connected(self) -> bool:
@@ -123,6 +129,9 @@ class GossipExchange(VectorExchange):
         self._removed: set[int] = set()
         self._n_removed = 0
         self._unsent_round = 0
+        n_targets = self.degree if options.timetable is None else len(options.timetable.targets(0, 0))
+        pause_s = 0.0 if options.uneven is None else options.uneven.pause_s
+        self._links = SlowLinks([one.link for one in neighbors], n_targets * self._message.data.nbytes, pause_s)
         self.wait_policy = self._policy()
         self._policies = [self.wait_policy]
         self._partners = self._targets = list(neighbors)
@@ -135,7 +144,7 @@ class GossipExchange(VectorExchange):
         if deadline.learns and uneven is not None and (uneven.pause_s > 0.0 or not uneven.has_equal_loads):
             max_lead = MAX_ROUNDS_BEHIND if timetable is None else timetable.max_lead
             grace = Grace(uneven, self._rank, {one.rank: one.receive for one in self.neighbors}, max_lead)
-        return WaitPolicy(self.neighbors, deadline, self._clock(), grace)
+        return WaitPolicy(self.neighbors, deadline, self._clock(), grace, self._links if deadline.learns else None)
 
     @property
     def gradient_obsolete(self) -> bool:
@@ -159,6 +168,10 @@ class GossipExchange(VectorExchange):
     def is_behind(self, round_: int) -> bool:
         grace = self.wait_policy.grace
         return super().is_behind(round_) and not (grace is not None and grace.is_awaited(self.newest_round - round_))
+
+    @override
+    def age_on_arrival(self) -> int:
+        return self._links.age_on_arrival()
 
     def _next_due(self, place: int, after: float) -> float:
         """Return the first round after a given one in which a neighbour sends to this rank."""
@@ -193,12 +206,14 @@ class GossipExchange(VectorExchange):
                 neighbor.send.skip()
 
     def _send(self, neighbors: Sequence[Neighbor], round_: int, step: int, **flags: bool) -> None:
-        message = self._message
-        message.write_header(round_, step, self.wait_policy.end_work(self._clock()), self._current_status(**flags))
+        message, now = self._message, self._clock()
+        work_s = self.wait_policy.end_work(now)
+        message.write_header(round_, step, work_s, self._current_status(**flags))
         if self._losses is not None:
             message.values[:] = self._losses.entries.ravel()
         for neighbor in neighbors:
             if not neighbor.send.closed:
+                neighbor.link.begin_send(now)
                 neighbor.send.send(message)
 
     def _current_status(self, **flags: bool) -> SenderStatus:
@@ -211,9 +226,14 @@ class GossipExchange(VectorExchange):
             or status.checkpoint_id != checkpoint_id
             or status.n_failed != self._n_removed
             or status.stop_round != self._stop_round
+            or status.pace_s != self._links.sent_pace_s
         ):
             self._status = SenderStatus(
-                n_failed=self._n_removed, checkpoint_id=checkpoint_id, stop_round=self._stop_round, **flags
+                n_failed=self._n_removed,
+                checkpoint_id=checkpoint_id,
+                stop_round=self._stop_round,
+                pace_s=self._links.sent_pace_s,
+                **flags,
             )
         return self._status
 
@@ -236,7 +256,9 @@ class GossipExchange(VectorExchange):
 
     def message_sent(self, index: int) -> None:
         """Complete the send in progress to the neighbour with this index in `neighbors`."""
-        self.neighbors[index].send.complete()
+        neighbor = self.neighbors[index]
+        neighbor.link.end_send(self._clock(), has_next=neighbor.send.full)
+        neighbor.send.complete()
 
     def message_arrived(self, index: int) -> None:
         """Take in the message that has arrived from the neighbour with this index in `neighbors`.
@@ -244,9 +266,11 @@ class GossipExchange(VectorExchange):
         A synchronous rank mixes exactly the vectors of its round, and therefore postpones messages of later rounds.
         """
         neighbor = self.neighbors[index]
-        neighbor.postponed = self._postpones and self._next_due(index, neighbor.receive.newest_round) > self._round
+        due = self._next_due(index, neighbor.receive.newest_round)
+        neighbor.postponed = self._postpones and due > self._round
         if not neighbor.postponed:
             self._take_in(neighbor)
+            neighbor.link.lag = int(max(neighbor.receive.newest_round - due, 0)) + 1
 
     def _take_in_postponed(self) -> None:
         for index, neighbor in enumerate(self.neighbors):
@@ -282,15 +306,16 @@ class GossipExchange(VectorExchange):
         """Begin to wait for the vectors of a round; return the end of the wait."""
         now = self._clock()
         until = self.wait_policy.begin(round_, now)
-        return until if self.wait_policy.is_missing_any() else now
+        return until if self.wait_policy.is_missing_any() else max(now, self.wait_policy.paced_until())
 
     def still_waiting(self) -> float | None:
         """Return the end of the wait; None if all trusted neighbours have sent, or the deadline has passed."""
-        if self.diverged or not self.wait_policy.is_missing_any():
+        if self.diverged:
             return None
-        now = self._clock()
-        until = self.wait_policy.until(now)
-        return until if now < until or self.wait_policy.looks_again(now) else None
+        policy, now = self.wait_policy, self._clock()
+        if policy.is_missing_any() and (now < (until := policy.until(now)) or policy.looks_again(now)):
+            return until
+        return until if now < (until := policy.paced_until()) else None
 
     def end_wait(self) -> None:
         """End the wait, and update the deadline and the failure detectors."""

@@ -2,8 +2,8 @@
 
 A message is one float64 array, so that MPI sends it without copying:
 
-    round | step | work_s | finished | diverged | stopped | n_failed | checkpoint_id | stop_round | status values |
-    vector
+    round | step | work_s | finished | diverged | stopped | n_failed | checkpoint_id | stop_round | pace_s |
+    status values | vector
 """
 
 from collections.abc import Sequence
@@ -30,6 +30,8 @@ class SenderStatus(NamedTuple):
         before it mixes the message, so that all parts together are a consistent cut.
     stop_round : int
         Round in which all ranks stop together, 0 for none; for methods whose ranks must end in the same round.
+    pace_s : float
+        Time of a round on slow links; see `goco_mpi.core.exchange.slow_links`.
 
     References
     ----------
@@ -42,12 +44,14 @@ class SenderStatus(NamedTuple):
     n_failed: int = 0
     checkpoint_id: int = 0
     stop_round: int = 0
+    pace_s: float = 0.0
 
     @classmethod
     def from_numbers(cls, fields: Sequence[float]) -> SenderStatus:
         """Return the status that a received header holds."""
-        finished, diverged, stopped, n_failed, checkpoint_id, stop_round = fields
-        return cls(bool(finished), bool(diverged), bool(stopped), int(n_failed), int(checkpoint_id), int(stop_round))
+        finished, diverged, stopped, n_failed, checkpoint_id, stop_round, pace_s = fields
+        flags = bool(finished), bool(diverged), bool(stopped)
+        return cls(*flags, int(n_failed), int(checkpoint_id), int(stop_round), pace_s)
 
 
 RUNNING = SenderStatus()

@@ -34,6 +34,10 @@ class VectorExchange(Exchange):
         """Return whether the other ranks have gone on without a rank in this round, which then skips to theirs."""
         return self.newest_round > round_ + MAX_ROUNDS_BEHIND
 
+    def age_on_arrival(self) -> int:
+        """Return the rounds by which this rank's own slow links delay its messages."""
+        return 0
+
     @property
     def must_flush(self) -> bool:
         """Whether earlier messages have to leave before the next one is sent."""

@@ -11,6 +11,7 @@ from typing import Protocol
 from goco_mpi.core.exchange.channels import ReceiveChannel
 from goco_mpi.core.exchange.failure_detector import FailureDetector
 from goco_mpi.core.exchange.grace import Grace
+from goco_mpi.core.exchange.slow_links import SlowLinks
 from goco_mpi.core.methods.options import MESSAGE_DEADLINE
 from goco_mpi.protocol.deadline import TIME_SLICES_S, Deadline
 
@@ -55,6 +56,8 @@ class WaitPolicy:
         Time at which the work of the first round begins.
     grace : Grace, optional
         The longer wait for healthy neighbours.
+    links : SlowLinks, optional
+        The longer wait on slow links.
 
     Attributes
     ----------
@@ -70,11 +73,18 @@ class WaitPolicy:
     _network_weight = NETWORK_WEIGHT
 
     def __init__(
-        self, neighbors: Sequence[Neighbor], deadline: Deadline, now: float, grace: Grace | None = None
+        self,
+        neighbors: Sequence[Neighbor],
+        deadline: Deadline,
+        now: float,
+        grace: Grace | None = None,
+        links: SlowLinks | None = None,
     ) -> None:
         self._neighbors = neighbors
         self._deadline = deadline
         self.grace = grace
+        self._links = links
+        self._has_missed = False
         self._work_began_s = now
         self._work_s = self._grace_s = 0.0
         self._round = 0
@@ -101,6 +111,8 @@ class WaitPolicy:
         With a grace they are at least the usual ones, as the rank may be in the middle of its gradient.
         """
         self._work_s = now - self._work_began_s
+        if self._links is not None and (self._has_missed or self._links.pace_s):
+            self._links.update(now, self._work_s)
         return self._work_s if self.grace is None else max(self._work_s, self.grace.usual_s)
 
     def begin(self, round_: int, now: float) -> float:
@@ -136,7 +148,21 @@ class WaitPolicy:
         if has_half and (work_s := self._prompt_work_s()) is not None:
             self._prompt_s = self._network_s(now)
             self._until = min(self._until, now + self._deadline.after(work_s + self._network_weight * self._prompt_s))
+        if self._links is not None and self._deadline.guesses:
+            first_until = self._wait_began_s + self._links.first_wait_s(now)
+            self._until = max(self._until, first_until)
+            self._paused_from = max(self._paused_from, first_until + TIME_SLICES_S)
         return self._until + self._grace_s
+
+    def paced_until(self) -> float:
+        """Return the time before which slow links do not let this round end; 0 if all messages are there."""
+        if self._pace_s and any(neighbor.receive.delivered_round < self._round for neighbor in self._neighbors):
+            return self._work_began_s + self._pace_s
+        return 0.0
+
+    @property
+    def _pace_s(self) -> float:
+        return 0.0 if self._links is None else self._links.pace_s
 
     def looks_again(self, now: float) -> bool:
         """Return True once if this rank has paused beyond its wait. The missing vectors may have come meanwhile."""
@@ -172,11 +198,15 @@ class WaitPolicy:
             # If a neighbour is late in the first wait, only the time until half of the neighbours had sent counts.
             prompt_s = self._prompt_s if any(c.delivered_round < round_ for c in self._trusted) else None
             network_s = self._network_s(now) if prompt_s is None else prompt_s
-            self._deadline.observe(self._work_s + self._network_weight * network_s)
+            self._deadline.observe(self._work_s + self._network_weight * max(network_s, self._pace_s))
+        elif self._pace_s:
+            self._deadline.observe(self._work_s + self._network_weight * self._pace_s)
+        missed_before = self.missed
         for neighbor in self._neighbors:
             late = neighbor.receive.delivered_round < round_
             if late or not neighbor.detector.settled:
                 self._update(neighbor, late)
+        self._has_missed = self.missed > missed_before
 
     def _update(self, neighbor: Neighbor, late: bool) -> None:
         detector = neighbor.detector

@@ -38,7 +38,7 @@ class MethodOptions(Table, frozen=True):
     late_gradients = "wait"
     gradient_deadline_s = cast("float | None", math.inf)
     message_deadline_s = cast("float | None", math.inf)
-    progress_thread = False
+    progress_thread = cast("bool | None", False)
     late_messages = "skip"
     max_age = 0
     mixing_matrix = "metropolis"
@@ -121,9 +121,9 @@ class DeadlineOptions(NeighborOptions, frozen=True):
     message_deadline_s: Annotated[Seconds, msgspec.Meta(ge=0.0)] | None = None
     """Time that a rank waits for the messages of its neighbours; ``inf``: until all have arrived. Default: learned from
     the usual times."""
-    progress_thread: bool = False
-    """Receive messages in a thread while a gradient is computed that cannot be interrupted, such as one of a
-    library."""
+    progress_thread: bool | None = None
+    """Transfer messages in a thread during a gradient. Default: for a model or an objective of your own, whose gradient
+    cannot be interrupted."""
 
 
 class GossipOptions(DeadlineOptions, frozen=True):
@@ -135,6 +135,6 @@ class GossipOptions(DeadlineOptions, frozen=True):
     messages."""
     max_age: Annotated[Rounds, msgspec.Meta(ge=0, le=2**31), only_with("method.late_messages", "use_older")] = 30
     """Rounds after which a neighbour's parameters are no longer used. ``age_grows`` may replace the default. For a
-    model of your own, the default of ``goco`` with replicas is 2."""
+    model of your own, the default is 2, except with ``push_pull``."""
     mixing_matrix: MixingMatrix = "metropolis"
     """Weights of the neighbours: ``metropolis``, or ``lazy_metropolis`` with half of these."""

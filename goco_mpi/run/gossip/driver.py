@@ -10,6 +10,7 @@ from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.presence import LOOK_S, attend
+from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.stop.signals import interruptible
 from goco_mpi.protocol.actions import Compute, Wait
 from goco_mpi.protocol.membership.limits import Phase
@@ -18,10 +19,11 @@ from goco_mpi.protocol.observed_rounds import Rounds
 
 if TYPE_CHECKING:
     from goco_mpi.core.minibatches import Batch
-    from goco_mpi.mpi.progress_thread import ProgressThread
 
 SLEEP_S = 5e-4
 """Longest sleep between two checks for messages."""
+PERIOD_S, SHORT_PERIOD_S, LONG_MESSAGE = 5e-3, 2e-3, 1 << 19
+"""Time between two transfers during a gradient, and that for a message of more than so many numbers."""
 
 
 class Sleep(Delay):
@@ -72,6 +74,11 @@ class Transport(Protocol):
         """Send the last message, and complete all transfers with the ranks that remain. Collective."""
 
 
+def progress_thread(transport: Transport, message_size: int) -> ProgressThread:
+    """Return a thread that transfers messages during the gradients."""
+    return ProgressThread(transport.take_in_all, SHORT_PERIOD_S if message_size > LONG_MESSAGE else PERIOD_S)
+
+
 def _raise(error: Exception) -> None:
     raise error
 
@@ -79,7 +86,7 @@ def _raise(error: Exception) -> None:
 def drive(
     rank: Rounds,
     transport: Transport,
-    progress_thread: ProgressThread | None = None,
+    thread: ProgressThread | None = None,
     members: Members | None = None,
     needs: Needs = len,
     survive: Callable[[Exception], None] = _raise,
@@ -91,7 +98,7 @@ def drive(
     rank : Rounds
     transport : Transport
         The transport of the rank's exchange.
-    progress_thread : ProgressThread, optional
+    thread : ProgressThread, optional
         Receives messages while a block of the gradient is computed.
     members : Members, optional
         Reports the progress, and watches the waits without a deadline.
@@ -114,7 +121,7 @@ def drive(
                 waiting.check(needs)
         elif isinstance(action, Compute):
             try:
-                in_progress = action.block() if progress_thread is None else progress_thread.run(action.block)
+                in_progress = action.block() if thread is None else thread.run(action.block)
             except Exception as error:
                 survive(error)
                 in_progress = True  # a rank that has stopped drops its unfinished gradient

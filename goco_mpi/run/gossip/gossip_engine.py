@@ -32,7 +32,6 @@ from goco_mpi.linear.refit import Tested
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment
 from goco_mpi.mpi.membership.presence import answers
 from goco_mpi.mpi.process.start import MPI, thread_advice
-from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.protocol.deadline import INTERRUPT_S, TIME_SLICES_S, Deadline
@@ -54,7 +53,7 @@ from goco_mpi.run.finish import (
     gather_ends,
     with_verdict,
 )
-from goco_mpi.run.gossip.driver import TimedGradientWork, Transport, drive
+from goco_mpi.run.gossip.driver import TimedGradientWork, Transport, drive, progress_thread
 from goco_mpi.run.gossip.gossip_connection import connect_gossip, graph_communicator
 from goco_mpi.run.gossip.held_out_score import tested, with_test_score
 from goco_mpi.run.gossip.loss_measures import gradient_dissimilarity, largest_curvature
@@ -203,9 +202,16 @@ class GossipEngine(Engine):
     @override
     def go_through_rounds(self, save: Save) -> None:
         members = self.session.members
-        thread = ProgressThread(self.transport.take_in_all) if self.config.method.progress_thread else None
+        thread = progress_thread(self.transport, self.problem.local.n_params) if self._needs_thread() else None
         with members.in_rounds(), members.saving(save), thread or contextlib.nullcontext():
             drive(self.rank, self.transport, thread, members, lambda ranks: not self.can_spare(ranks), self._survive)
+
+    def _needs_thread(self) -> bool:
+        """Return whether a thread moves the messages. A gradient of the user has no pauses for them."""
+        if (wanted := self.config.method.progress_thread) is not None:
+            return wanted
+        local = self.problem.local
+        return (local.has_whole_shards or not local.has_small_blocks) and not thread_advice("serialized")
 
     @override
     def can_spare(self, ranks: set[int]) -> bool:

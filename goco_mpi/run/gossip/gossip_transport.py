@@ -101,7 +101,8 @@ class GossipTransport:
         def send(message: SendBuffer) -> MPI.Request:
             # A send to a rank that may be frozen completes only when received. MPI would otherwise buffer short
             # messages for it until no room is left for other messages (MPICH: 64 per sender on a node).
-            acknowledged = self._acknowledged or detector.suspect
+            # The first send measures the link.
+            acknowledged = self._acknowledged or detector.suspect or not sends
             key = message, acknowledged
             if key not in sends:
                 create = self._graph.Ssend_init if acknowledged else self._graph.Send_init

@@ -2,9 +2,6 @@
 
 The rounds are those of `goco_mpi.core.rounds`. When they ask for a gradient, the program goes on. A thread moves the
 messages meanwhile. The program reports back before and after its step.
-
-A round that lacks a message lasts at least as long as the links need for its messages. On slow links, quicker rounds
-would make all messages too old to count, and each rank would train alone.
 """
 
 import contextlib
@@ -19,7 +16,7 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.exchange.gossip_exchange import GossipExchange, GossipOptions
-from goco_mpi.core.exchange.wait_policy import NETWORK_WEIGHT, message_deadline
+from goco_mpi.core.exchange.wait_policy import message_deadline
 from goco_mpi.core.gradient_work import GradientWork
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.local_objective import LocalObjective
@@ -30,21 +27,18 @@ from goco_mpi.core.schedule import Schedule
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.core.timetable import Timetable
 from goco_mpi.mpi.membership.presence import attend
-from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.actions import Action, Compute, Wait
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.run.gossip.crossing_transport import CrossingTransport
+from goco_mpi.run.gossip.driver import progress_thread
 from goco_mpi.run.gossip.gossip_connection import graph_communicator
 from goco_mpi.run.gossip.gossip_transport import FaultTolerantTransport, GossipTransport
-from goco_mpi.run.gossip.link_speed import transfer_s
 
 MAX_AGE = 2
 """Rounds after which a message no longer counts. Older parameters would hold a network back."""
-PERIOD_S, SHORT_PERIOD_S, LONG_MESSAGE = 5e-3, 2e-3, 1 << 19
-"""Time between two transfers while the program computes, and that for a message of more than so many numbers."""
 
 
 class ProgramRounds(Observer):
@@ -71,9 +65,6 @@ class ProgramRounds(Observer):
         self._session, self._method, self._schedule, self._notes = session, method, schedule, notes
         self._peers = sorted({j for links in schedule.rounds for i, j in links if i == session.rank})
         self._distant = [peer for peer in self._peers if session.hosts[peer] != session.host]
-        n_distant = max(sum(i == session.rank and j in self._distant for i, j in links) for links in schedule.rounds)
-        self._link_s = n_distant * transfer_s(session, self._distant, 8 * method.message_size(0))
-        self._ended_s = self._next_round_s = 0.0
         self._stack = contextlib.ExitStack()
         self._graph = self._stack.enter_context(graph_communicator(session, self._peers))
         self.n_catch_ups, self.n_late, self.waited_s = 0, [0] * session.size, [0.0] * session.size
@@ -90,10 +81,7 @@ class ProgramRounds(Observer):
             self._graph, peers, n_values + size, n_values, session.poll_s, acknowledged=True
         )
         self._timetable = timetable = Timetable(self._schedule, rank, peers, MAX_AGE)
-        deadline = message_deadline(None)
-        if deadline.after(NETWORK_WEIGHT * self._link_s) > deadline.seconds:
-            deadline.observe(NETWORK_WEIGHT * self._link_s)
-        options = GossipOptions(deadline, self._notes, timetable=timetable)
+        options = GossipOptions(message_deadline(None), self._notes, timetable=timetable)
         self._exchange = GossipExchange(rank, self._transport.neighbors, size, options, time.perf_counter)
         self._transport.attach(self._exchange)
 
@@ -111,9 +99,7 @@ class ProgramRounds(Observer):
         self._rounds = _ListeningRounds(worker, state, self._exchange, sys.maxsize, [self], time.perf_counter)
         self._actions = self._rounds.run()
         self._gradient = self._until_gradient()
-        self._thread = ProgressThread(
-            self._transport.take_in_all, SHORT_PERIOD_S if size > LONG_MESSAGE else PERIOD_S
-        ).__enter__()
+        self._thread = progress_thread(self._transport, size).__enter__()
         self._thread.resume()
 
     @property
@@ -155,8 +141,6 @@ class ProgramRounds(Observer):
     def after_step(self) -> Array:
         """Send the parameters, wait up to the deadline, and mix; return a copy of the notes. Call `pause` before."""
         self._go_on(is_done=True)
-        while not self.is_over and time.perf_counter() < self._next_round_s:
-            self._transport.progress(self._next_round_s)
         entries = self._notes.entries.copy()
         self._thread.resume()
         return entries
@@ -183,12 +167,6 @@ class ProgramRounds(Observer):
     @override
     def after_round(self, rank: Rounds) -> None:
         last, neighbors = rank.last, self._exchange.neighbors
-        if not last.only_listened:
-            is_whole = all(
-                neighbors[one].receive.delivered_round >= last.round for one in self._timetable.sources(last.round)
-            )
-            self._next_round_s = 0.0 if is_whole else self._ended_s + self._link_s
-            self._ended_s = max(self._next_round_s, time.perf_counter())
         self.n_catch_ups += last.only_listened
         for neighbor in () if last.only_listened else map(neighbors.__getitem__, self._trusted):
             if neighbor.receive.delivered_round < last.round:
