@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from goco_mpi.estimators.standard_scaler import StandardScaler
     from goco_mpi.estimators.trained_model import load_model
     from goco_mpi.record.result import Result
+    from goco_mpi.simulate.whole_run import simulate
     from goco_mpi.sums import partial_mean, standby_sum
 
 __version__ = "0.6.0"
@@ -38,6 +39,7 @@ _CORES_AT_IMPORT = frozenset(os.sched_getaffinity(0) if hasattr(os, "sched_getaf
 _MODULES = {
     "train": "api",
     "minimize": "api",
+    "simulate": "simulate.whole_run",
     "partial_mean": "sums",
     "standby_sum": "sums",
     "Result": "record.result",
@@ -96,6 +98,7 @@ __all__ = [
     "parse_config",
     "partial_mean",
     "read_config",
+    "simulate",
     "standby_sum",
     "train",
 ]

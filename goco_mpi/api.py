@@ -7,7 +7,7 @@ import contextlib
 import sys
 import time
 import zlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -48,6 +48,7 @@ class Callback(Protocol):
 def train(
     config: "RunConfig | Mapping[str, Any] | str | Path",
     *,
+    model: object = None,
     overrides: Sequence[str] = (),
     comm: "MPI.Intracomm | None" = None,
     ranks: int | None = None,
@@ -67,6 +68,9 @@ def train(
     config : RunConfig, mapping or path
         The experiment: the result of `read_config` or `parse_config`, its tables, or its TOML file. The run decides
         the keys that it leaves open, and prints these decisions.
+    model : object, or callable (seed) -> object, optional
+        A model of your own, such as a `goco_mpi.torch.Classifier`, in place of ``model.kind``. It must be the same on
+        all ranks. The module of an object has the result afterwards.
     overrides : sequence of str
         Changes to an experiment file, such as ``"method.kind=dgd"``.
     comm : MPI.Intracomm, optional
@@ -112,8 +116,9 @@ def train(
     True
     """
     began_s = time.perf_counter()
-    with _run_session(comm, ranks, ends_process, out, resume) as (session, signals):
+    with _run_session(comm, ranks, ends_process, out, resume) as (session, signals), _using(model) as keep:
         from goco_mpi.config.notices import graph_notices
+        from goco_mpi.config.program_input import check_out_given, config_of
         from goco_mpi.data.decisions import needs_rows
         from goco_mpi.data.tasks import notify
         from goco_mpi.mpi.membership.own_signs import own
@@ -129,8 +134,8 @@ def train(
         resumed = Path(out) if out is not None and resume else None
 
         def read() -> "RunConfig":
-            given = _read(config, overrides, verbose)
-            _check_out_given(given, out, resume)
+            given = config_of(config, overrides, verbose, model)
+            check_out_given(given, out, resume)
             if out is not None and needs_rows(given):
                 check_new_output(Path(out))
             return given
@@ -154,19 +159,19 @@ def train(
         if out is None:
             shared = _SharedResult(session, signals, resolved)
             train_experiment(session, resolved, Control(observers, requests, publish=shared.publish), warm)
-            return shared.result
+            return keep(shared.result)
         with contextlib.closing(RunDirectory(session, Path(out), force, resume)) as directory:
             resume_point = directory.prepare(resolved, verbose)
             if resume_point.is_finished:
                 signals.share(session)
                 finished = session.from_root(lambda: read_result(directory.path))
-                return replace(finished, absent={}, record=finished.record if session.root else None)
+                return keep(replace(finished, absent={}, record=finished.record if session.root else None))
             shared = _SharedResult(session, signals, resolved, directory)
             save_first = partial(directory.save_first, resolved, verbose)
             with directory.running() as writer:
                 control = Control([*observers, writer], requests, resume_point, save_first, shared.publish, began_s)
                 train_experiment(session, resolved, control, warm)
-            return shared.result
+            return keep(shared.result)
 
 
 def minimize(
@@ -263,6 +268,15 @@ def minimize(
         return shared.result
 
 
+def _using(model: object) -> "contextlib.AbstractContextManager[Callable[[Result], Result]]":
+    """Return the context of `given_model`. Most runs have no such model, and do not import that."""
+    if model is None:
+        return contextlib.nullcontext(lambda result: result)
+    from goco_mpi.data.own_model.model_file import given_model
+
+    return given_model(model)
+
+
 @contextlib.contextmanager
 def _run_session(
     comm: "MPI.Intracomm | None",
@@ -320,6 +334,8 @@ def _check_arguments(
     tables: Mapping[str, Any],
 ) -> "tuple[RunConfig, NDArray[np.float64]]":
     """Check the arguments of `minimize`; return the experiment and the first parameters."""
+    from goco_mpi.config.program_input import config_of
+
     start = _start_vector(x0)
     for name in ("loss", "gradient"):
         if not callable(getattr(objective, name, None)):
@@ -333,39 +349,13 @@ def _check_arguments(
     for name, value in (("placement", placement), ("topology", topology)):
         if value is not None:
             raw[name] = _table(name, value)
-    resolved = _read(raw)
+    resolved = config_of(raw)
     if resolved.checkpoint.every is not None or resolved.checkpoint.every_s is not None:
         raise InputError(
             "Checkpoints need a run directory, which minimize lacks. Leave out [checkpoint], or use "
             "train(..., out=...) with model.kind = 'FILE.py:FUNCTION'."
         )
     return resolved, start
-
-
-def _read(
-    config: "RunConfig | Mapping[str, Any] | str | Path", overrides: Sequence[str] = (), verbose: bool = False
-) -> "RunConfig":
-    from goco_mpi.config.own_model_keys import with_checksum
-    from goco_mpi.config.reading import notify_of_old_keys, parse_config, read_config
-    from goco_mpi.config.schema import RunConfig, builtin, to_dict
-
-    if isinstance(config, str | Path):
-        return read_config(config, builtin(overrides), quiet=not verbose)
-    if builtin(overrides):
-        raise InputError("overrides need the path of an experiment file. Got an experiment. Change its tables instead.")
-    if isinstance(config, RunConfig):  # it may have been created without the checks
-        return with_checksum(parse_config(to_dict(config)))
-    if not isinstance(config, Mapping):
-        raise InputError(f"config must be the path of an experiment file, its tables, or a RunConfig. Got {config!r}.")
-    if verbose:
-        notify_of_old_keys(config)
-    return with_checksum(parse_config(dict(config)))
-
-
-def _check_out_given(config: "RunConfig", out: str | Path | None, resume: bool) -> None:
-    """Check that checkpoints are only used with a run directory, beside which they are written."""
-    if out is None and (resume or config.checkpoint.every is not None or config.checkpoint.every_s is not None):
-        raise InputError("[checkpoint] and resume need a run directory. Got out = None. Use train(..., out=...).")
 
 
 def _table(name: str, value: str | Mapping[str, Any]) -> dict[str, Any]:

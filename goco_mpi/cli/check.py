@@ -80,8 +80,8 @@ def _of_own_model(layout: Layout) -> _Facts:
 
     config, problem = layout.config, OwnProblem(layout.config)
     problem.model.try_all_rows()
-    size = ModelSize.of(layout, len(problem.start))
-    _, n_test_rows = problem.model.score(problem.start, slice(None)) or (0, 0)
+    size = ModelSize.of(problem.adapted(layout), len(problem.start))
+    n_test_rows = problem.model.score(problem.start, slice(None))[1]
     of_model = {
         "split": f"{problem.n_rows} samples for training, {n_test_rows:.0f} for the test",
         "model": f"{config.model.kind}, {size.n_params} parameters",

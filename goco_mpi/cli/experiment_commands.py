@@ -60,6 +60,8 @@ def print_result(out: Path) -> None:
         baseline = run.baseline_text
         constant = "a constant rate" if config["data"].get("exposure") else "a constant"
         facts.append(f"{score} on the test data" + (f" (baseline of {constant}: {baseline})" if baseline else ""))
+    if "test_loss" in result:
+        facts.append(f"test loss {result['test_loss']:.4g}")
     log_loss = log_loss_text(result)
     if "path" in result:
         from goco_mpi.report.penalty_path import PenaltyPath
@@ -79,7 +81,10 @@ def print_result(out: Path) -> None:
     of_fit = refit_text(result), approximation_text(result)
     has_failed = run.verdict.problem is not None  # its error has the remedy
     advice = None if has_failed else _advice(config, result)
-    for line in filter(None, (*of_fit, run.rank_error_text, slow_text(result), absence, advice)):
+    for line in filter(
+        None,
+        (*of_fit, run.rank_error_text, run.rank_score_text, run.in_effect_text, slow_text(result), absence, advice),
+    ):
         print(line)
     if "overfitting" in result:
         from goco_mpi.report.penalty_path import overfitting, sentence

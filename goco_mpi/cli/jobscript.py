@@ -152,7 +152,6 @@ def _sizes(options: argparse.Namespace, check: Callable[[int], None]) -> tuple[l
 def _member_runs(options: argparse.Namespace, sweep: Sweep, out: str) -> tuple[list[Run], list[str]]:
     """Return the runs of each element of a job array, and notices."""
     from goco_mpi.cluster.batch_script.job import Run
-    from goco_mpi.config.notices import slowness_without_effect
 
     if options.set:
         raise InputError("--array runs a sweep without changes. Leave out --set, or edit the sweep file.")
@@ -198,7 +197,6 @@ def _member_runs(options: argparse.Namespace, sweep: Sweep, out: str) -> tuple[l
             f"Two runs of {options.experiment!r} are the same, and an array would write them to one directory. Remove "
             "one of them."
         )
-    lines += {line for config in configs.values() for line in slowness_without_effect(config.inject)}
     return [Run(size, out, _scaled_settings(first, options.scaling, size)) for size in sizes], lines
 
 

@@ -39,6 +39,7 @@ class Progress(Observer):
         self._last_s = 0.0
         self._first = 0, 0.0
         self._path: dict[str, Any] | None = None
+        self._score: float | None = None
 
     def start(self, rank: Rounds) -> None:
         """Begin, on rank 0."""
@@ -48,7 +49,7 @@ class Progress(Observer):
     def after_round(self, rank: Rounds) -> None:
         """Show the round."""
         if time.monotonic() - self._last_s >= self._every_s:
-            self._path = rank.path()
+            self._path, self._score = rank.path(), rank.test_score
         self.show(rank.round)
 
     def begin(self, n_rounds: int, n_ranks: int, round_: int = 0) -> None:
@@ -94,7 +95,8 @@ class Progress(Observer):
         else:
             first, start_s = self._first
             rate = (round_ - first) / (now - start_s)
-            print(f"round {round_} of {self._n_rounds}, {rate:.3g} rounds/s", file=sys.stderr, flush=True)
+            score = "" if self._score is None else f", test score of rank 0 about {self._score:.3g}"
+            print(f"round {round_} of {self._n_rounds}, {rate:.3g} rounds/s{score}", file=sys.stderr, flush=True)
 
     def __enter__(self) -> Progress:
         return self

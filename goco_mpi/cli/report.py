@@ -9,6 +9,9 @@ from goco_mpi.errors import InputError, check_range, shell_word
 
 if TYPE_CHECKING:
     from goco_mpi.record.run_directory import RunRecord
+    from goco_mpi.report.comparison import Variant
+
+PANELS = {"seconds": "wall_s", "rounds": "round", "bytes": "bytes_sent", "passes": "passes"}
 
 
 def run(options: argparse.Namespace) -> int:
@@ -37,10 +40,11 @@ def run(options: argparse.Namespace) -> int:
             "--gap must be above 0 and below 1: the fraction of the initial error that may be left (0.01 is 1 %). Got "
             f"{options.gap:g}."
         )
-    if options.test_score and (options.scaling or not options.figure):
-        raise InputError("--test-score needs --figure FILE, and does not go with --scaling.")
+    if options.panels and (options.scaling or not options.figure):
+        raise InputError("--panels needs --figure FILE, and does not go with --scaling.")
     needs_times = options.reference or options.timeline
-    has_other_tables = options.scaling or options.targets or options.figure or options.best or options.round is not None
+    compares = options.targets is not None or options.figure or options.best or options.test_score
+    has_other_tables = options.scaling or compares or options.round is not None
     if options.base and (has_other_tables or (len(options.runs) > 1 and not options.html)):
         raise InputError("--base is for the coefficients of one run or fit, or for a page. Run goco report twice.")
     _check_files(options)
@@ -51,10 +55,12 @@ def run(options: argparse.Namespace) -> int:
         if not options.html:
             return 0
     if options.scaling:
-        if needs_times or options.html or options.targets or options.best or options.floor or options.round is not None:
-            raise InputError("--scaling goes with --figure, --title and --gap only. Run goco report twice.")
+        if needs_times or options.html or options.best or options.floor or options.round is not None:
+            raise InputError(
+                "--scaling goes with --figure, --title, --gap and a target score only. Run goco report twice."
+            )
         return _compare_sizes(options)
-    needs_runs = needs_times or options.html or options.targets or options.figure or options.best
+    needs_runs = needs_times or options.html or compares
     if fits := [path for path in options.runs if fit_directory.is_fit(path)]:
         if fits != options.runs or needs_times or has_other_tables or (options.html and len(fits) > 1):
             raise InputError(
@@ -78,11 +84,11 @@ def run(options: argparse.Namespace) -> int:
             raise InputError(
                 f"{str(path)!r} has several runs. For a scaling study: goco report {shell_word(path)} --scaling"
             )
-    if options.targets is not None or options.figure or options.best or has_sweeps:
+    if compares or has_sweeps:
         if needs_times or options.html:
             raise InputError(
                 "--html, --reference and --timeline need run directories, and cannot be used with a sweep or with "
-                "--targets, --figure and --best. Run goco report twice."
+                "--targets, --test-score, --figure and --best. Run goco report twice."
             )
         return _compare_variants(options)
     if options.title or options.floor:
@@ -143,7 +149,12 @@ def _compare_sizes(options: argparse.Namespace) -> int:
     """Print the time on each number of ranks, and draw the figure."""
     from goco_mpi.report import scaling, scaling_output
 
-    study = scaling.read_study(options.runs, options.gap)
+    scores = _parse_targets(options) or []
+    if options.test_score != bool(scores) or len(scores) > 1:
+        raise InputError(
+            "For the time to a score, --scaling needs --test-score and one number in --targets, such as 0.9."
+        )
+    study = scaling.read_study(options.runs, options.gap, *scores)
     scaling_output.print_study(study)
     if options.figure:
         scaling_output.save_study(study, options.figure, options.title)
@@ -188,44 +199,72 @@ def _write_page(options: argparse.Namespace, is_fit: bool = False) -> None:
 
 def _compare_variants(options: argparse.Namespace) -> int:
     """Print the cost of each variant to the targets, and draw the figure."""
-    from goco_mpi.report import comparison, curves, figures, run_table, score_curves
+    from goco_mpi.report import comparison, curves, figures, run_table
 
     if not options.test_score:
         check_range("--floor", options.floor, 0.0, 1.0)
-    targets = run_table.TARGETS if options.targets is None else _parse_targets(options.targets)
+    targets, panels = _parse_targets(options), _parse_panels(options.panels)
     variants = comparison.read_variants(options.runs)
-    scored = score_curves.scored(variants) if options.test_score else []
-    run_table.print_costs(variants, targets, options.best)
-    if options.best in ("model.l1", "model.l2"):
-        print(f"--best compares training losses, which favour the weakest penalty. Choose {options.best} with [path].")
+    if options.test_score:
+        _compare_scores(options, variants, targets, panels)
+    else:
+        run_table.print_costs(variants, targets, options.best)
+        if options.best in ("model.l1", "model.l2"):
+            print(
+                f"--best compares training losses, which favour the weakest penalty. Choose {options.best} with [path]."
+            )
     if note := curves.resolution(history for variant in variants for history in variant.histories):
         print(note)
     if len(options.runs) == 1 and any(variant.n_missing for variant in variants):
         print(comparison.collect_advice(options.runs[0]))
-    if scored:
-        has_score = set(map(id, scored))
-        if lacking := [one.label for one in variants if one.histories and id(one) not in has_score]:
-            print(f"The figure lacks the variants without a test score: {'; '.join(lacking)}.")
-        if options.best:
-            scored = score_curves.best(scored, options.best)
-            print(f"The figure has the {options.best} with the highest test score. That score is a little too good.")
-        score_curves.print_scores(scored)
-        score_curves.save_scores(scored, options.figure, options.title, options.floor or None)
-    elif options.figure:
-        if options.best:
-            variants = comparison.best(variants, options.best, options.gap)
-        figures.save_progress(variants, options.figure, options.title, options.floor)
+    if options.figure and not options.test_score:
+        drawn = comparison.best(variants, options.best, options.gap) if options.best else variants
+        figures.save_progress(drawn, options.figure, options.title, options.floor, panels)
     if options.figure:
         print(f"figure in {options.figure}")
     return 0
 
 
-def _parse_targets(text: str) -> list[float]:
-    """Parse the numbers of ``--targets``."""
+def _compare_scores(
+    options: argparse.Namespace, variants: list[Variant], targets: list[float] | None, panels: list[str]
+) -> None:
+    from goco_mpi.report import run_table, score_curves
+
+    scored = score_curves.scored(variants)
+    sign, has_score = score_curves.sign_of(scored), set(map(id, scored))
+    if options.best:
+        scored = score_curves.best(scored, options.best)
+    score_curves.print_costs(scored, targets, sign)
+    run_table.print_doubts(variants)
+    if lacking := [one.label for one in variants if one.histories and id(one) not in has_score]:
+        print(f"These variants have no test score: {'; '.join(lacking)}.")
+    if options.best:
+        side = "highest" if sign > 0.0 else "lowest"
+        print(f"Each variant has the {options.best} with the {side} test score. That score is a little too good.")
+    score_curves.print_scores(scored)
+    if options.figure:
+        score_curves.print_points(scored)
+        score_curves.save_scores(scored, options.figure, options.title, options.floor or None, panels)
+
+
+def _parse_targets(options: argparse.Namespace) -> list[float] | None:
+    """Parse the numbers of ``--targets``. Only a score may be below 0."""
+    if (text := options.targets) is None:
+        return None
     try:
         targets = [float(number) for number in text.split(",")]
     except ValueError:
         targets = []
-    if not targets or not all(0.0 < target < math.inf for target in targets):
+    if options.test_score and not (targets and all(map(math.isfinite, targets))):
+        raise InputError(f"With --test-score, --targets must be scores, such as 0.9,0.95. Got {text!r}.")
+    if not (options.test_score or (targets and all(0.0 < target < math.inf for target in targets))):
         raise InputError(f"--targets must be numbers above 0, such as 1e-2,1e-6. Got {text!r}.")
     return targets
+
+
+def _parse_panels(text: str | None) -> list[str]:
+    """Return the columns of the history that ``--panels`` names."""
+    names = list(dict.fromkeys(name.strip() for name in text.split(","))) if text else []
+    if not set(names) <= PANELS.keys():
+        raise InputError(f"--panels must be some of {', '.join(PANELS)}, with commas. Got {text!r}.")
+    return [PANELS[name] for name in names]

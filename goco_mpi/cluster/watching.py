@@ -102,6 +102,8 @@ class JobView:
         rank has reported its part.
     n_losses : int
         Number of ranks that have reported their part of the loss.
+    test_score : float
+        The same estimate of the test score, from the ranks that have reported one; NaN if none has.
     """
 
     job: dict[str, Any]
@@ -111,6 +113,7 @@ class JobView:
     left_s: float
     loss: float
     n_losses: int
+    test_score: float = math.nan
 
     @property
     def n_rounds(self) -> int | None:
@@ -156,6 +159,8 @@ def evaluate(now: JobStatus, before: JobStatus | None, time_s: float) -> JobView
     rate = float(np.median(rates)) if rates else math.nan
     rounds_left = max(now.job.get("rounds", math.inf) - round_, 0)
     losses = [rank.values["loss"] for rank in now.ranks.values() if "loss" in rank.values]
+    scored = [rank.values for rank in now.ranks.values() if "scores" in rank.values]
+    n_scored = sum(values["test_rows"] for values in scored)
     return JobView(
         job=now.job,
         ranks=ranks,
@@ -164,6 +169,7 @@ def evaluate(now: JobStatus, before: JobStatus | None, time_s: float) -> JobView
         left_s=rounds_left / rate if rate > 0.0 and math.isfinite(rounds_left) else math.nan,
         loss=float(sum(losses)) if len(losses) == n_ranks else math.nan,
         n_losses=len(losses),
+        test_score=sum(values["scores"] for values in scored) / n_scored if n_scored else math.nan,
     )
 
 
@@ -251,7 +257,8 @@ def _progress(view: JobView) -> str:
     loss = f"loss about {view.loss:.5g}"
     if math.isnan(view.loss):
         loss = f"loss reported by {view.n_losses} of {len(view.ranks)} ranks"
-    return ", ".join([f"round {view.round} of {view.n_rounds}", *_speed(view), loss])
+    score = [] if math.isnan(view.test_score) else [f"test score about {view.test_score:.3g}"]
+    return ", ".join([f"round {view.round} of {view.n_rounds}", *_speed(view), loss, *score])
 
 
 def _speed(view: JobView) -> list[str]:

@@ -9,6 +9,7 @@ import numpy as np
 from goco_mpi.config import own_model_keys, standard_error_rules
 from goco_mpi.config.families import family_of
 from goco_mpi.config.families.base import LASTING, ONE_COPY
+from goco_mpi.config.keys import value_of
 from goco_mpi.config.schema import (
     NODE_KEYS,
     CheckpointConfig,
@@ -21,7 +22,6 @@ from goco_mpi.config.schema import (
 from goco_mpi.core import codes
 from goco_mpi.core.codes import Code
 from goco_mpi.core.methods import method_class
-from goco_mpi.core.methods.allreduce import AllreduceOptions
 from goco_mpi.core.methods.goco import Goco, GocoOptions, momentum_of
 from goco_mpi.core.methods.options import owner_of, schedule_keys
 from goco_mpi.core.placement import Placement
@@ -295,8 +295,8 @@ def _check_method(config: RunConfig) -> None:
     momentum = momentum_of(config.method)
     if momentum and method is not Goco:
         raise InputError(f"method.momentum has no effect with {kind}. Got {momentum:g}. Leave it out, or use 'goco'.")
-    if isinstance(config.method, AllreduceOptions):
-        momentum = config.method.momentum
+    if config.method.kind in ("allreduce", "choco"):
+        momentum = value_of(config, "method.momentum")
     has_other_steps = has_own_steps(config) or config.method.preconditioned or momentum
     along_gradient = method.steps_along_gradient and not has_other_steps
     if config.stop.gradient_norm is not None and not along_gradient:

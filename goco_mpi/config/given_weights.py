@@ -4,7 +4,6 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.schema import MethodOptions, RunConfig
-from goco_mpi.core.methods.goco import momentum_of
 from goco_mpi.core.schedule import Schedule
 from goco_mpi.errors import InputError
 
@@ -37,14 +36,12 @@ def check_method(config: RunConfig, schedule: Schedule) -> None:
     rule = f"needs one symmetric mixing matrix. Got {given} with {has}"
     if options.kind not in ("goco", "dgd"):
         raise InputError(f"method.kind = '{options.kind}' {rule}, on which it may diverge. Use 'goco' or 'dgd'.")
-    if momentum_of(options):
-        raise InputError(f"method.momentum {rule}, on which it may diverge. Set method.momentum = 0.")
     if options.late_messages == "pairwise":
         raise InputError(f"method.late_messages = 'pairwise' {rule}. Use method.message_deadline_s = inf instead.")
 
 
 def _check_oscillation(options: MethodOptions, schedule: Schedule, given: str) -> None:
-    """Refuse a method whose memory makes the ranks oscillate against each other. ``goco`` limits its momentum."""
+    """Refuse a method whose memory makes the ranks oscillate against each other. ``goco`` scales its weights."""
     rule, remedy = f"method.kind = '{options.kind}' diverges with {given}", "or give the ranks more of their own weight"
     if options.kind == "qg_momentum":
         beta, smallest = getattr(options, "momentum", 0.0), np.linalg.eigvalsh(schedule.product().toarray())[0]

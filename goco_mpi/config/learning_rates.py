@@ -66,6 +66,8 @@ def step_schedule(config: RunConfig, curvature: float) -> StepSchedule:
     options = config.method
     if options.learning_rate is not None:
         return StepSchedule(options.learning_rate * options.learning_rate_scale, options.decay_rounds)
+    if config.model.is_own:  # a factor on the rates of its optimizer
+        return StepSchedule(options.learning_rate_scale, options.decay_rounds)
     if has_own_steps(config) and curvature == 0.0:
         curvature = 1.0  # only for the first step
     if not curvature > 0.0:
@@ -80,7 +82,7 @@ def max_growth(config: RunConfig) -> float:
 
     An automatic learning rate is stable for the weights without late workers, and little beyond.
     """
-    if config.method.learning_rate is not None:
+    if config.method.learning_rate is not None or config.model.is_own:
         return math.inf
     return max(step_size.STABLE / config.method.learning_rate_scale, 1.0)
 

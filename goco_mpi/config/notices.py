@@ -25,8 +25,8 @@ def notices(config: RunConfig, n_ranks: int, is_real: bool = False) -> list[str]
     found = []
     if effects := _injected(config.inject):
         found.append(f"[inject] {' and '.join(effects)}. Remove the table for real training.")
-    # A real run prints the notices about its graph in `train`.
-    found += slowness_without_effect(config.inject) if is_real else graph_notices(config, n_ranks)
+    if not is_real:  # a real run prints them in `train`
+        found += graph_notices(config, n_ranks)
     if config.model.refit and config.data.test_fraction and not config.refits:
         found.append(
             "model.refit needs a method that runs to the optimum, or data.time. This run does not fit the test rows."
@@ -70,13 +70,6 @@ def simulation_notices(config: RunConfig, has_time: bool) -> list[str]:
         needs |= dict.fromkeys(["stop.target_loss", "stop.time_limit_s"], "--time, or mode = 'time' in a sweep")
     given = [key for key in needs if value_of(config, key) != value_of(RunConfig(), key)]
     return [f"The simulation ignores {key}, which needs {needs[key]}." for key in given]
-
-
-def slowness_without_effect(inject: Injection) -> list[str]:
-    """Return a sentence if the slow ranks of a real run would be as fast as the others."""
-    if inject.kind == "slow" and inject.ranks and inject.work_s == 0.0:
-        return ["No rank will be slower: inject.factor multiplies inject.work_s, which is 0. Set inject.work_s."]
-    return []
 
 
 def records_without_effect(record: RecordConfig) -> list[str]:

@@ -1,6 +1,7 @@
 """The keys of an experiment whose ``model.kind`` is ``FILE.py:FUNCTION``. This module executes no file."""
 
 import contextlib
+import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,8 @@ from goco_mpi.errors import InputError
 MAX_AGE = 2
 """Default of ``method.max_age`` for such a model. Its gradient cannot be interrupted, so the message of a slow rank
 grows old, and holds the others back. With a lower limit, short delays would keep the ranks from mixing."""
+OF_OBJECT, FILE_OF_OBJECT = "object", "<program>.py"
+"""``model.checksum``, and the file in ``model.kind``, of a model that a program has passed as an object."""
 USED_KEYS = "model.kind", "model.arguments", "model.checksum", "data.partition", "data.shards"
 FILLED_IN = "model.refit", "model.scaled_penalty", "data.max_categories", "data.reader_options"
 """Keys that are not refused for such a model, because the package may fill them in."""
@@ -28,6 +31,12 @@ def is_used(key: str) -> bool:
 def has_own_model(tables: Mapping[str, Any]) -> bool:
     """Return whether the tables of an experiment, which need not be valid, name a model of the user."""
     return isinstance(model := tables.get("model"), Mapping) and is_own_model(model.get("kind"))
+
+
+def kind_of_object(model: object) -> str:
+    """Return the ``model.kind`` that stands for a model that is an object, or a function of the seed."""
+    name = re.sub(r"\W", "", getattr(model, "__name__", type(model).__name__))
+    return f"{FILE_OF_OBJECT}:{name}"
 
 
 def without_open_keys(config: RunConfig) -> RunConfig:
@@ -59,8 +68,6 @@ def check_keys(config: RunConfig, takes_random_gradients: bool) -> None:
             f"{unused} needs a built-in model. Got model.kind = {model.kind!r}, whose function chooses the data and "
             "the loss. Leave the key out."
         )
-    if options.learning_rate is None:
-        raise InputError("A model of your own has no automatic learning rate. Set method.learning_rate, such as 0.1.")
 
 
 def _unused_keys(config: RunConfig) -> Iterator[str]:
@@ -71,7 +78,6 @@ def _unused_keys(config: RunConfig) -> Iterator[str]:
     others = {
         "model.refit": config.model.refit,
         "model.scaled_penalty": config.model.scaled_penalty,
-        f"data.partition = {config.data.partition!r}": config.data.partition_column,
         "path.penalty": config.path.penalty,
         "method.preconditioned": config.method.preconditioned,
         "method.tolerance": config.method.tolerance,
@@ -104,7 +110,7 @@ def with_checksum(config: RunConfig) -> RunConfig:
     model = config.model
     if not model.is_own:
         return config
-    found = _checksum(*model.file_and_function)
+    found = OF_OBJECT if model.kind.startswith(FILE_OF_OBJECT) else _checksum(*model.file_and_function)
     if model.checksum not in (None, found):
         raise InputError(
             f"model.kind = {model.kind!r} is not the model with model.checksum = {model.checksum!r}. Its file, or a "

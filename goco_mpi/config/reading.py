@@ -41,8 +41,6 @@ from goco_mpi.config.size_limits import MAX_NESTING, check_nesting, check_shard_
 from goco_mpi.config.store_manifest import is_store, read_manifest
 from goco_mpi.config.toml_text import parse_toml, read_text
 from goco_mpi.core.methods import method_class, method_kinds
-from goco_mpi.core.methods.allreduce import AllreduceOptions
-from goco_mpi.core.methods.goco import GocoOptions
 from goco_mpi.core.table import AUTO, Table
 from goco_mpi.errors import InputError, shell_word
 from goco_mpi.upgrade.experiments import given_experiment, keys_replaced_by, notices_of_given, recorded_experiment
@@ -259,8 +257,8 @@ def change_keys(raw: dict[str, Any], settings: Mapping[str, Any], where: str = "
             return "model.kind" in settings and not has_own_model(raw)
         if name in ("model.guessed", "model.checksum"):
             return "model.kind" in settings
-        if name == "method.momentum" and _kind(raw) == "allreduce":  # that of other methods has another meaning
-            return before not in (AllreduceOptions, GocoOptions)
+        if name == "method.momentum" and _kind(raw) in ("allreduce", "choco"):  # elsewhere it has another meaning
+            return before not in [method_class(kind).options for kind in ("allreduce", "choco", "goco")]
         if name == "method.tolerance" and given[name] == AUTO:
             return before is method_class(EXACT).options and _kind(raw) != EXACT
         if name not in known:

@@ -231,6 +231,9 @@ class RecordConfig(Table, frozen=True):
     """Also record the times of all steps, for ``goco report`` with ``--html``, ``--timeline`` or ``--round``."""
     rank_loss: bool = False
     """Also record the median loss of the ranks' own parameters. Each row takes a pass over the data for each rank."""
+    rank_scores: bool = False
+    """Also record the mean, the lowest and the highest test score of the ranks' own parameters. Each row takes a pass
+    over the test rows for each rank."""
 
 
 class CheckpointConfig(Table, frozen=True):

@@ -85,10 +85,10 @@ class GradientWork:
         self._stragglers = stragglers
         self._late = late
         self.reuses_last = late == "reuse"
-        self._params = np.zeros(local.n_params)
-        self._vector = np.zeros(local.n_params)
+        self._params = np.zeros(local.n_params, local.number_type)
+        self._vector = np.zeros_like(self._params)
         # The gradient of one shard; with reuse the buffer of the gradient that is not the last one.
-        self._spare = np.zeros(local.n_params if late in ("partial", "reuse") else 0)
+        self._spare = np.zeros(local.n_params if late in ("partial", "reuse") else 0, local.number_type)
         self._blocks: Iterator[None] = iter(())
         self.last: FinishedGradient | None = None
         self._step = 0

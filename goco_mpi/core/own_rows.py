@@ -9,6 +9,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.local_objective import LocalObjective
+from goco_mpi.core.methods import State
 
 Rows = NDArray[np.intp]
 N_SEEDS = 2**32
@@ -37,8 +38,8 @@ class OwnModel(Protocol):
     def gradient(self, x: Array, rows: Rows, weights: Array, out: Array, seed: int) -> object:
         """Write the gradient of that sum into ``out``, or return it. All random numbers must follow from ``seed``."""
 
-    def score(self, x: Array, part: slice) -> tuple[float, float] | None:
-        """Return the sum of the scores of a part of the test rows, and their number."""
+    def score(self, x: Array, part: slice) -> tuple[float, float, float]:
+        """Return the sum of the scores of a part of the test rows, their number, and the sum of their losses."""
 
 
 @dataclass(eq=False)
@@ -54,8 +55,8 @@ class OwnRows(LocalObjective):
         (N/M) a_ik of each shard.
     row_weight : float
         The weight of a row in f_k: M over the number of all rows.
-    loss_weights : ndarray of shape (n_samples,)
-        The weight of each row in the recorded loss. It is 0 for the rows that a sample leaves out.
+    loss_weights, sample_weights : ndarray of shape (n_samples,)
+        The weight of each row in the loss, and in its estimate. It is 0 for the rows that a sample leaves out.
     owned : ndarray of bool, shape (n_shards,)
         The shards that this worker includes in its loss.
     test : slice
@@ -70,10 +71,12 @@ class OwnRows(LocalObjective):
     weights: Array
     row_weight: float
     loss_weights: Array
+    sample_weights: Array
     owned: NDArray[np.bool_]
     test: slice
     batches: Sequence[Rows] | None = None
     seed: int = 0
+    number_type: type[np.floating[Any]] = np.float64
     has_small_blocks = False
 
     def __post_init__(self) -> None:
@@ -110,11 +113,38 @@ class OwnRows(LocalObjective):
 
     @override
     def loss(self, params: Array) -> float:
-        owned = [self.shards[k] for k in np.flatnonzero(self.owned).tolist()]
-        rows = np.concatenate([np.empty(0, np.intp), *owned])
-        rows = rows[self.loss_weights[rows] > 0.0]
-        return self.model.loss(params, rows, self.loss_weights[rows]) if rows.size else 0.0
+        return self._weighted_loss(params, self.loss_weights)
 
     @override
-    def test_scores(self, params: Array) -> tuple[float, float] | None:
+    def sampled_loss(self, params: Array) -> float:
+        return self._weighted_loss(params, self.sample_weights)
+
+    def _weighted_loss(self, params: Array, weights: Array) -> float:
+        owned = [self.shards[k] for k in np.flatnonzero(self.owned).tolist()]
+        rows = np.concatenate([np.empty(0, np.intp), *owned])
+        rows = rows[weights[rows] > 0.0]
+        return self.model.loss(params, rows, weights[rows]) if rows.size else 0.0
+
+    @override
+    def test_sums(self, params: Array) -> tuple[float, float, float]:
         return self.model.score(params, self.test)
+
+
+@dataclass
+class OptimizerState(State):
+    """The state of a rank whose steps are those of a PyTorch optimizer, as arrays and numbers for a checkpoint.
+
+    Attributes
+    ----------
+    of_parameters, of_groups : list of dict
+        The optimizer's state of each parameter, and the settings of its groups.
+    gain : dict
+        The estimates of `goco_mpi.torch.step_gain`.
+    round : int
+        That of the last message.
+    """
+
+    of_parameters: list[dict[str, Any]]
+    of_groups: list[dict[str, Any]]
+    gain: dict[str, Any]
+    round: int = -1

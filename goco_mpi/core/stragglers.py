@@ -34,7 +34,7 @@ class Injection(Table, frozen=True):
     ranks: Annotated[tuple[int, ...], only_with("inject.kind", "slow", "persistent")] = ()
     """The slow ranks, numbered from 0."""
     factor: Annotated[Number, msgspec.Meta(ge=1.0, le=FINITE), only_with("inject.kind", "slow", "persistent")] = 10.0
-    """Factor by which their gradients take longer."""
+    """Factor by which their gradients take longer than they really need, or than ``work_s`` if that is set."""
     work_s: Annotated[Seconds, NOT_NEGATIVE, only_with("inject.kind", *KINDS[1:])] = 0.0
     """Shortest time of a gradient: a rank that is faster sleeps for the rest."""
     probability: Annotated[Probability | tuple[Probability, ...], only_with("inject.kind", *KINDS[1:])] = 0.0
@@ -223,6 +223,10 @@ class StragglerModel:
     def slowness(self, worker: int) -> float:
         """Return how many times as long as usual a worker computes, where time is simulated."""
         return self.injection.factor if self.kind == "slow" and worker in self._slow else 1.0
+
+    def real_slowness(self, worker: int) -> float:
+        """Return how many times as long as it really computes a worker takes. ``work_s`` replaces the real time."""
+        return 1.0 if self.injection.work_s else self.slowness(worker)
 
     def duration_s(self, worker: int, round_: int) -> float:
         """Return the shortest time of a worker's gradient in this round, in seconds."""

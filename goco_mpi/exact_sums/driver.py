@@ -185,20 +185,26 @@ class SumDriver:
             if sums.ended and not survives_loss and (lost := sums.lost()):
                 raise self._loss(lost[0])
 
-    def compute(self, action: ComputePiece, term: Callable[[int], Term], duration_s: float = 0.0) -> None:
-        """Compute pieces, unless other ranks finish them before. One lasts at least an artificial ``duration_s``."""
+    def compute(
+        self, action: ComputePiece, term: Callable[[int], Term], duration_s: float = 0.0, factor: float = 1.0
+    ) -> None:
+        """Compute pieces, unless other ranks finish them before.
+
+        One lasts at least an artificial ``duration_s``, and ``factor`` times as long as it really needs.
+        """
         self.transport.progress()
         if not action.is_needed:
             return
-        end_s = time.perf_counter() + max(duration_s - self._overslept_s, 0.0)
+        began_s, sleeps = time.perf_counter(), duration_s > 0.0 or factor > 1.0
 
         def compute(piece: int) -> Term | None:
             return while_needed(lambda: action.needs(piece), lambda: term(piece))
 
-        others = [] if duration_s > 0.0 else list(action.others)
+        others = [] if sleeps else list(action.others)
         value, *values = self._answering(threads.each, compute, [action.piece, *others])
         action.others = dict(zip(others, values, strict=True))
-        if duration_s > 0.0:
+        if sleeps:
+            end_s = began_s + max(duration_s - self._overslept_s, factor * (time.perf_counter() - began_s))
             while time.perf_counter() < end_s:
                 self.transport.progress(end_s)
                 if not action.is_needed:

@@ -96,6 +96,8 @@ class Rounds(ABC):
         F after so many rounds of exact sums, so that the history needs no further pass; NaN if it is unknown.
     local_loss : callable (ndarray of shape (n_params,)) -> float
         This rank's part of F; the parts of all ranks add up to F.
+    test_score : float or None
+        The newest score of this rank's parameters on its part of the test rows, if an observer has computed one.
     run_callback : callable (function, *arguments)
         Calls a function of the user, which may use MPI. A driver may replace it, to transfer messages meanwhile.
     """
@@ -125,6 +127,7 @@ class Rounds(ABC):
         self.set_up_s = 0.0
         self.losses: dict[int, float] = {}
         self.local_loss = context.local.loss
+        self.test_score: float | None = None
         self.run_callback: Callable[..., Any] = operator.call
         self._state = state
         self._observers = observers
@@ -289,7 +292,7 @@ class Rounds(ABC):
 def has_diverged(params: Array) -> bool:
     """Return whether parameters have grown without bound, or are NaN."""
     flat = params.reshape(-1)  # BLAS would wake its threads, which then spin on the cores of the next pass
-    return not np.einsum("i,i", flat, flat) < DIVERGED_SQUARED_NORM
+    return not float(np.einsum("i,i", flat, flat)) < DIVERGED_SQUARED_NORM
 
 
 def _overridden(observers: Sequence[Observer], name: str) -> list[Callable[[Rounds], None]]:

@@ -7,9 +7,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.config.families.base import LASTING
 from goco_mpi.config.layout import Layout
 from goco_mpi.core import encoding
-from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.base import skips_shards
 from goco_mpi.core.received_weights import HORIZONS, LEAST_RATIO, Given, Tally, n_horizons, uneven_weights
 from goco_mpi.core.schedule import Schedule, influences, unreached
@@ -50,7 +50,7 @@ def with_bias(layout: Layout, outcome: Outcome, ranks: Sequence[Given | None]) -
     counts = least_rounds <= HORIZONS[:, None]
     weighed = [given._replace(weights=np.where(counts, given.weights, 0.0)) for given in known]
     if found := uneven_weights(layout.placement.held, weighed, n_rounds, _has_settled(outcome)):
-        cause: str | None = _uneven_text(layout, known, *found, n_rounds)
+        cause: str | None = _uneven_text(layout, known, *found, n_rounds, "host" in outcome.ranks[0])
     elif layout.topology.changing is not None:
         cause = _missed_links(layout, layout.topology.changing, known, n_rounds)
     else:
@@ -106,7 +106,9 @@ def _assumed(layout: Layout, rank: int, row: Array, rate: float, n_rounds: int, 
     return tally.assume(n_rounds, weights, rate)
 
 
-def _uneven_text(layout: Layout, ranks: Sequence[Given], horizon: int, weights: Array, n_rounds: int) -> str:
+def _uneven_text(
+    layout: Layout, ranks: Sequence[Given], horizon: int, weights: Array, n_rounds: int, is_real: bool
+) -> str:
     """Return which ranks have given too little or too much weight, and the remedy."""
     held, config = layout.placement.held, layout.config
     rates = np.array([given.rates[horizon] for given in ranks])
@@ -116,7 +118,8 @@ def _uneven_text(layout: Layout, ranks: Sequence[Given], horizon: int, weights: 
     can_observe = config.method.rates == "stated" and "rates" in config.method.__struct_fields__
     observe = "set method.rates = 'recent'" if can_observe and config.method.weights != "equal" else None
     is_fast = (LEAST_RATIO * rates > layout.completion_rates) & (rates > 0.5)
-    if is_fast.any() and config.inject.kind in ("slow", "delays") and method_class(config.method.kind).coded:
+    assumes_rates = config.method.rates == "stated" and config.method.weights != "equal" and config.inject.work_s > 0.0
+    if is_fast.any() and is_real and assumes_rates and config.inject.kind in LASTING and layout.method.coded:
         return (
             f"{text} {_rates_text(rates, is_fast)}, but the weights assumed "
             f"{100 * layout.completion_rates[is_fast].min():.0f} % from [inject]. Raise inject.work_s above the real "
@@ -132,10 +135,9 @@ def _uneven_text(layout: Layout, ranks: Sequence[Given], horizon: int, weights: 
         remedy = "set method.weights = 'coverage'"
     else:
         remedy = "raise rounds or placement.replication"
-    return (
-        f"{text} {_rates_text(rates, is_late)}: they were late or stood still. To let all rows count, "
-        f"{observe or remedy}, or {WAIT}."
-    )
+    if rates.min() < LEAST_RATIO:
+        text += f" {_rates_text(rates, is_late)}: they were late or stood still."
+    return f"{text} To let all rows count, {observe or remedy}, or {WAIT}."
 
 
 def _rates_text(rates: Array, chosen: NDArray[np.bool_]) -> str:

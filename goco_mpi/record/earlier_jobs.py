@@ -10,6 +10,7 @@ from pathlib import Path
 
 from goco_mpi.errors import InputError
 from goco_mpi.record.checkpoint_files import FIRST_JOB, MAY_CHANGE, CompleteCheckpoint, first_job
+from goco_mpi.record.history_columns import FURTHER_COLUMNS
 from goco_mpi.record.outcome import Outcome, TableRows
 
 
@@ -93,7 +94,6 @@ def with_earlier_rows(outcome: Outcome, checkpoint: CompleteCheckpoint | None) -
     is_late = earlier[-1]["round"] + checkpoint.document["config"]["record"]["every"] < own[0]["round"]
     if is_late and (outcome.is_provisional or not is_covered):  # the snapshots of a crashed job are lost
         missing.append(own[0]["round"])
-    rank_loss = ["rank_loss"] if "rank_loss" in own[-1] else []  # the key record.rank_loss may have changed
-    columns = [*(name for name in earlier[0] if name != "rank_loss"), *rank_loss]
+    columns = dict.fromkeys([*(name for name in earlier[0] if name not in FURTHER_COLUMNS), *own[-1]])
     history = [{name: row.get(name) for name in columns} for row in (*earlier, *own)]
     return replace(outcome, history=history, rows_missing_before=missing or None)

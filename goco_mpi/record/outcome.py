@@ -132,6 +132,8 @@ class Outcome:
         The speed and the pieces of each rank (`goco_mpi.record.host_shares`); None if the nodes were not timed.
     holders : list of list of int, optional
         The ranks that hold each shard, if ``placement.kind`` chooses them.
+    in_effect : dict, optional
+        The settings of `goco_mpi.config.layout.Layout.in_effect`.
     set_up_s : float, optional
         The part of ``wall_s`` that the median rank took for the preconditioner of gossip.
     job_s : float, optional
@@ -183,6 +185,7 @@ class Outcome:
     model: LinearLoss | None = None
     test_log_loss: dict[str, float] | None = None
     holders: list[list[int]] | None = None
+    in_effect: dict[str, Any] | None = None
     set_up_s: float | None = None
     job_s: float | None = None
     sites: list[list[str]] | None = None

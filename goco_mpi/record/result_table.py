@@ -17,6 +17,7 @@ OPTIONAL_RESULTS = (
     "overfitting",
     "deal",
     "holders",
+    "in_effect",
     "set_up_s",
     "job_s",
     "sites",
@@ -53,6 +54,8 @@ def result_table(config: RunConfig, outcome: Outcome) -> dict[str, Any]:
         result |= {"estimated_suboptimality": estimate, "converged": outcome.converged}
     if outcome.converged is not None or outcome.loss_optimum is not None:
         result |= {"error_relative_to": "start" if reference == loss_start else "constant", "loss_reference": reference}
+    if last.get("test_loss") is not None:
+        result["test_loss"] = last["test_loss"]
     if outcome.left_out:
         result["left_out"] = list(outcome.left_out)
     if outcome.is_biased:

@@ -33,6 +33,7 @@ from goco_mpi.errors import InputError, RunError
 from goco_mpi.linear.objectives import score_name
 from goco_mpi.record import command, data_identity
 from goco_mpi.record.endings import unfinished_text
+from goco_mpi.record.history_columns import FURTHER_COLUMNS, RANK_SCORES
 from goco_mpi.record.outcome import STACKED_BYTES, Outcome, TableRows, stores_one_row
 from goco_mpi.record.result_table import absent_ranks, result_table, suboptimality
 from goco_mpi.record.run_listing import FIRST_PARAMS as FIRST_PARAMS
@@ -104,6 +105,20 @@ class RunRecord:
         return f"The median rank of {self.name} alone has the loss {loss:.6g}{left}."
 
     @property
+    def rank_score_text(self) -> str:
+        """A sentence about the last scores of single ranks; empty if the history has none."""
+        if RANK_SCORES[0] not in self.history or self.run["result"].get("test_score") is None:
+            return ""
+        mean, lowest, highest = (self.score_number(float(self.history[name][-1])) for name in RANK_SCORES)
+        return f"The single ranks of {self.name} have a mean {self._score_name} of {mean}, from {lowest} to {highest}."
+
+    @property
+    def in_effect_text(self) -> str:
+        """A line with the settings in effect; empty if the run has recorded none."""
+        settings = [f"{name} = {value}" for name, value in self.run["result"].get("in_effect", {}).items()]
+        return f"in effect: {', '.join(settings)}" if settings else ""
+
+    @property
     def name(self) -> str:
         """Name of the directory, with spaces for underscores."""
         return self.path.resolve().name.replace("_", " ")
@@ -143,8 +158,11 @@ class RunRecord:
         return "score" if self.has_own_model else score_name(self.run["config"]["model"]["kind"])
 
     def _score_number(self, key: str) -> str | None:
-        if (score := self.run["result"].get(key)) is None:
-            return None
+        score = self.run["result"].get(key)
+        return None if score is None else self.score_number(score)
+
+    def score_number(self, score: float) -> str:
+        """Return a score of this run's kind as text, without its name."""
         if self._score_name == "accuracy":
             return f"{100 * score:.1f} %"
         if self.has_own_model:
@@ -243,7 +261,7 @@ def write_run(
     }
     try:
         with RUN.writing(out) as directory:
-            _write_csv(directory / "history.csv", _columns(history[0]), history)
+            _write_csv(directory / "history.csv", _columns(history[-1]), history)
             ranks = _with_failed_ranks(outcome)
             _write_csv(directory / "ranks.csv", tuple(ranks[0]), ranks)
             np.save(directory / "params.npy", outcome.stacked_params[: 1 if stores_one_row(config) else None])
@@ -292,7 +310,7 @@ def _with_failed_ranks(outcome: Outcome) -> TableRows:
 
 
 def _columns(row: Mapping[str, Any]) -> tuple[str, ...]:
-    return (*HISTORY, "rank_loss") if "rank_loss" in row else HISTORY
+    return (*HISTORY, *(name for name in FURTHER_COLUMNS if name in row))
 
 
 def _write_arrays(path: Path, arrays: Mapping[str, NDArray[Any]]) -> None:
@@ -307,7 +325,7 @@ def _write_arrays(path: Path, arrays: Mapping[str, NDArray[Any]]) -> None:
 
 def _write_csv(path: Path, columns: Sequence[str], rows: TableRows) -> None:
     with path.open("w", newline="") as file:
-        writer = csv.DictWriter(file, columns)
+        writer = csv.DictWriter(file, columns, extrasaction="ignore")
         writer.writeheader()
         writer.writerows(rows)
 

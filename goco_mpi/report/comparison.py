@@ -16,6 +16,7 @@ from goco_mpi.errors import InputError, shell_word
 from goco_mpi.record.output_file import unmarked
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run
 from goco_mpi.report.curves import History, cost_to, is_upper_bound, measure, progress_of, relative
+from goco_mpi.report.differences import settings_of
 from goco_mpi.report.scaling import drop_derived_keys, keys_of_all_seeds, slowness_of
 from goco_mpi.report.scaling_notes import is_padded
 from goco_mpi.simulate.sweeps.sweep_directory import is_sweep
@@ -47,6 +48,8 @@ class Variant:
         Whether ``inject.work_s`` has lengthened the times.
     score_name : str
         The name of the test score; empty if it is unknown.
+    keys : dict
+        All settings, as in `goco_mpi.report.differences`; empty if they are unknown.
     """
 
     name: str
@@ -60,6 +63,7 @@ class Variant:
     unfinished: list[str] = field(default_factory=list)
     is_padded: bool = False
     score_name: str = ""
+    keys: dict[str, Any] = field(default_factory=dict)
 
     @property
     def label(self) -> str:
@@ -118,6 +122,7 @@ def _variant(name: str, runs: Sequence[RunRecord]) -> Variant:
         unfinished=[run.unfinished for run in runs if run.unfinished],
         is_padded=is_padded(runs[0]),
         score_name=runs[0].score_name,
+        keys=settings_of(runs[0]),
     )
 
 
@@ -204,9 +209,16 @@ def _variant_of_sweep(
     with contextlib.suppress(InputError):
         runs = [read_run(out / "runs" / rows[0]["run"]) for rows in done]
         if runs:
-            variant = _variant(name, [replace(run, history=own) for run, own in zip(runs, histories, strict=True)])
+            variant = _variant(
+                name, [replace(run, history=_with_further(own, run)) for run, own in zip(runs, histories, strict=True)]
+            )
     n_failed = sum(rows[0]["status"] == FAILED for rows in members)
     return replace(variant, settings=settings, n_failed=n_failed, n_missing=len(members) - len(done) - n_failed)
+
+
+def _with_further(history: dict[str, Any], run: RunRecord) -> dict[str, Any]:
+    """Return the history from the table of a sweep, with the columns that only the run directory has."""
+    return run.history | history if len(run.history["round"]) == len(history["round"]) else history
 
 
 def measure_variants(variants: Sequence[Variant]) -> str:

@@ -4,6 +4,7 @@ The progress is the remaining error (F - F*) / (F(start) - F*), in the column ``
 optimum F* is unknown it is the loss F / F(start).
 """
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -31,6 +32,9 @@ LABELS = {
     "consensus_distance": "consensus distance",
 }
 """Names for the columns of a history that are shown against a cost."""
+SHORTFALL = "shortfall"
+HIGHER_IS_BETTER = re.compile(r"accuracy|likelihood|\bneg|^[RD]2$", re.IGNORECASE)
+LOWER_IS_BETTER = re.compile(r"loss|error|perplexity|entropy|\b(r?mse|mae|nll|wer)\b", re.IGNORECASE)
 MIN_ERROR = 1e-13
 """Lowest remaining error in a curve. The optimum itself is not known more accurately."""
 
@@ -51,6 +55,11 @@ def progress_of(run: RunRecord) -> History:
     }
 
 
+def with_shortfall(history: History, sign: float) -> History:
+    """Return a history with the column `SHORTFALL`, which falls when the test score with this sign gets better."""
+    return {**history, SHORTFALL: -sign * history["test_score"]}
+
+
 def follows_missing_rows(history: History) -> NDArray[np.bool_]:
     """Return for each row whether rows before it are missing, as are those before the checkpoint after a crash."""
     is_after = history.get("rows_missing", np.zeros(len(history["round"]))) > 0.0
@@ -62,6 +71,31 @@ def measure(histories: Iterable[History]) -> str:
     """Return the column that measures the progress of all runs: ``suboptimality`` if all have it, or else ``loss``."""
     known = all(np.isfinite(history["suboptimality"]).all() for history in histories)
     return "suboptimality" if known else "loss"
+
+
+def sign_of_score(name: str, histories: Iterable[History]) -> float:
+    """Return 1 if a higher test score is better, and -1 if a lower one is.
+
+    If the name does not say, the better side is that to which the score moves while the training loss first falls.
+
+    Examples
+    --------
+    >>> falling = {"loss": np.array([2.0, 1.0, 0.5]), "test_score": np.array([2.1, 1.2, 2.5])}
+    >>> sign_of_score("accuracy", []), sign_of_score("word error rate", []), sign_of_score("score", [falling])
+    (1.0, -1.0, -1.0)
+    """
+    if HIGHER_IS_BETTER.search(name):
+        return 1.0
+    if LOWER_IS_BETTER.search(name):
+        return -1.0
+    votes = 0.0
+    for history in histories:
+        is_scored = np.isfinite(history["test_score"])
+        losses, scores = history["loss"][is_scored], history["test_score"][is_scored]
+        if (gains := losses[:1] - losses[1:]).max(initial=0.0) > 0.0:
+            halfway = 1 + int(np.argmax(gains >= gains.max() / 2.0))
+            votes += gains.max() * np.sign(scores[halfway] - scores[0])
+    return -1.0 if votes < 0.0 else 1.0
 
 
 def has_cost(history: History, cost: str) -> bool:

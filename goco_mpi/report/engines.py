@@ -101,10 +101,7 @@ class Gossip(Engine):
                 "deadlines that are learned: leave out `method.message_deadline_s` and `method.gradient_deadline_s`",
                 '`method.late_gradients = "reuse"` or `"partial"`, so that late gradients count',
             )
-        return (
-            "a shorter deadline: `method.message_deadline_s`",
-            'if messages are late: shorter ones with `method.kind = "choco"`, or fewer neighbours',
-        )
+        return ("a shorter deadline: `method.message_deadline_s`",)
 
     @override
     def less_computing(self, facts: RunFacts) -> Advice:
@@ -115,12 +112,13 @@ class Gossip(Engine):
     def cheaper_messages(self, facts: RunFacts) -> Advice:
         fewer = 'fewer neighbours: `topology.kind = "ring"` or a `random_regular` of low `topology.degree`'
         shorter = f'shorter messages: `method.kind = "choco"`{facts.on_fixed_graph}'
-        return (fewer, shorter) if facts.method in ("goco", "dgd") else (fewer,)
+        return (fewer, shorter) if facts.method in ("goco", "dgd") and not facts.has_optimizer else (fewer,)
 
     @override
     def fewer_rounds(self, facts: RunFacts) -> Advice:
         key = {"goco": "method.momentum = 0.7", "dgd": 'method.kind = "qg_momentum"'}.get(facts.method)
-        momentum = (f"momentum: `{key}`{facts.on_fixed_graph}",) if key else ()
+        where = facts.on_fixed_graph if facts.method == "dgd" else ""
+        momentum = (f"momentum: `{key}`{where}",) if key and not facts.has_momentum else ()
         return ("a larger learning rate: `method.learning_rate_scale`", *momentum)
 
     @override
@@ -199,13 +197,13 @@ class Allreduce(Engine):
 
     @override
     def less_waiting(self, facts: RunFacts) -> Advice:
-        gossip = 'gossip, which skips late ranks: `method.kind = "goco"` or `"push_pull"`'
-        return (gossip,) if facts.has_own_model else (gossip, "`goco plan RUN`, which estimates the gain")
+        gossip = 'gossip, which skips late ranks: `method.kind = "goco"`'
+        return (gossip,) if facts.has_own_model else (f'{gossip} or `"push_pull"`', "`goco plan RUN`, which estimates the gain")
 
     @override
     def fewer_rounds(self, facts: RunFacts) -> Advice:
         if facts.has_own_model:
-            return ("another `method.learning_rate` or `method.momentum`",)
+            return ("another `method.learning_rate`",)
         return () if facts.solver == "lbfgs" else ('a solver that needs fewer rounds: `method.solver = "lbfgs"`',)
 
 

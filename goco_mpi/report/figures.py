@@ -28,6 +28,10 @@ LINE_STYLES = ("-", "--", ":", "-.")
 MARKERS = "sD^vP"
 FILE_STYLE = {"svg.hashsalt": "goco_mpi", "font.size": 9.5}
 """Style of a figure in a file. The ids in an SVG are constant."""
+PAPER_STYLE = {"pdf.fonttype": 42, "font.size": 8.0}
+"""Further style of a PDF. Publishers refuse the default fonts of Type 3."""
+PAGE_WIDTH, COLUMN_WIDTH = 7.0, 3.4
+"""Inches of a PDF with several panels, and with one."""
 MAX_POINTS = 600
 """Points of a curve; more cannot be distinguished."""
 WIDTH, HEIGHT = 4.1, 2.75
@@ -131,6 +135,18 @@ def pyplot(path: Path) -> Any:
     return plt
 
 
+def style_of(path: Path) -> dict[str, Any]:
+    """Return the style for a figure in this file."""
+    return FILE_STYLE | PAPER_STYLE if path.suffix == ".pdf" else FILE_STYLE
+
+
+def size_of(path: Path, n_rows: int, n_columns: int, on_screen: tuple[float, float]) -> tuple[float, float]:
+    """Return the inches of a figure with so many panels. A PDF fits the page of a paper, or one of its columns."""
+    if path.suffix != ".pdf":
+        return on_screen
+    return PAGE_WIDTH if n_columns > 1 else COLUMN_WIDTH, 2.0 * n_rows + 0.7
+
+
 def save(figure: Figure, path: Path) -> None:
     """Save a figure without a date, so that the same runs give the same file.
 
@@ -145,7 +161,9 @@ def save(figure: Figure, path: Path) -> None:
     FIGURE.write(path, content.getvalue())
 
 
-def save_progress(variants: Sequence[Variant], path: Path, title: str = "", floor: float = MIN_ERROR) -> None:
+def save_progress(
+    variants: Sequence[Variant], path: Path, title: str = "", floor: float = MIN_ERROR, panels: Sequence[str] = ()
+) -> None:
     """Draw the progress of variants against every cost that all of them recorded, and save the figure.
 
     Parameters
@@ -156,6 +174,8 @@ def save_progress(variants: Sequence[Variant], path: Path, title: str = "", floo
     title : str
     floor : float
         Lowest value of the vertical axis.
+    panels : sequence of str
+        The costs to draw. Default: all.
 
     Raises
     ------
@@ -167,7 +187,9 @@ def save_progress(variants: Sequence[Variant], path: Path, title: str = "", floo
     def draw(axes: Axes, runs: Runs, cost: str, styles: Sequence[dict[str, Any]]) -> None:
         plot_curves(axes, runs, cost, column, styles)
 
-    save_panels(variants, path, title, list(COSTS), LABELS[column], draw, floor if floor > MIN_ERROR else None)
+    save_panels(
+        variants, path, title, panels or list(COSTS), LABELS[column], draw, floor if floor > MIN_ERROR else None
+    )
 
 
 def save_panels(
@@ -188,6 +210,8 @@ def save_panels(
     if not drawn:
         raise InputError("--figure needs at least one run that succeeded. Got none. Run the sweep again.")
     costs = [cost for cost in costs if all(has_cost(history, cost) for one in drawn for history in one.histories)]
+    if not costs:
+        raise InputError("--panels needs a cost that all runs have recorded. Simulate with --time, or choose others.")
     n_columns = len(costs) if len(costs) < 4 else 2
     n_rows = -(-len(costs) // n_columns)
     runs = [
@@ -200,10 +224,9 @@ def save_panels(
         for variant in drawn
     ]
     styles = study_styles([(json.dumps(one.method or one.label, sort_keys=True), one.slowness) for one in drawn])
-    with plt.rc_context(FILE_STYLE):
-        figure, grid = plt.subplots(
-            n_rows, n_columns, figsize=(1.5 + 3.6 * n_columns, 3.3 * n_rows + 0.6), sharey=True, squeeze=False
-        )
+    with plt.rc_context(style_of(path)):
+        size = size_of(path, n_rows, n_columns, on_screen=(1.5 + 3.6 * n_columns, 3.3 * n_rows + 0.6))
+        figure, grid = plt.subplots(n_rows, n_columns, figsize=size, sharey=True, squeeze=False)
         try:
             for axes, cost in zip(grid.flat, costs, strict=False):
                 draw(axes, runs, cost, styles)
@@ -214,7 +237,7 @@ def save_panels(
                 axes.set_ylabel(label)
             n_seeds = max(len(variant.histories) for variant in drawn)
             seeds = f"median and range over {n_seeds} seeds" if n_seeds > 1 else ""
-            figure.suptitle(": ".join(part for part in (title, seeds) if part))
+            figure.suptitle(": ".join(part for part in (title, seeds) if part), wrap=True)
             add_legend(figure, grid[0, 0])
             save(figure, path)
         finally:

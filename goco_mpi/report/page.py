@@ -18,6 +18,7 @@ from goco_mpi.record.slow_ranks import slow_text
 from goco_mpi.report import effects, fit_table, model_summary, penalty_path, sections
 from goco_mpi.report.console import UNKNOWN, Cells, number_cell, split_code, without_empty_columns
 from goco_mpi.report.curves import at_most, cost_to, is_upper_bound, percent, progress_of
+from goco_mpi.report.differences import difference_lines, settings_of
 from goco_mpi.report.figures import line_style
 from goco_mpi.report.findings import find
 from goco_mpi.report.headline import description, headline, progress_text
@@ -79,6 +80,7 @@ def build(runs: Sequence[RunReport], gap: float, bases: Sequence[str] = ()) -> s
                 "coefficients": effects.shown_of(run.path, bases),
                 "penalty": penalty_path.read(run.path),
                 "resources": _resources(run),
+                "in_effect": run.record.in_effect_text,
                 "findings": [*overfitting(run.record.run), *find(run.facts())],
                 "hosts": hosts_table(run.result),
                 "ranks": _ranks(run),
@@ -86,6 +88,7 @@ def build(runs: Sequence[RunReport], gap: float, bases: Sequence[str] = ()) -> s
             for place, run in enumerate(runs)
         ],
         notes=_notes(runs),
+        differences=difference_lines([(run.name, settings_of(run.record)) for run in runs]),
         progress=sections.progress(runs),
         activity=[sections.activity(run, place) for place, run in enumerate(runs)],
         ages=sections.ages(runs),

@@ -223,6 +223,7 @@ class RunReport:
         progress, result = progress_of(self.record), self.result
         first = max(np.flatnonzero(follows_missing_rows(progress)), default=0)
         history = {name: column[first:] for name, column in progress.items()}
+        has_optimizer = "optimizer" in result.get("in_effect", {})
         facts: dict[str, Any] = {
             "engine": self.engine,
             "rounds": history["round"],
@@ -239,6 +240,8 @@ class RunReport:
             "biased": result.get("biased", False),
             "searches": searches(self.record),
             "has_own_model": self.record.has_own_model,
+            "has_momentum": bool(self.record.experiment.get("method.momentum")) or has_optimizer,
+            "has_optimizer": has_optimizer,
         }
         start, optimum = result.get("loss_reference", result.get("loss_start")), result.get("loss_optimum")
         if start is not None and optimum is not None:

@@ -10,11 +10,13 @@ from goco_mpi.report import effects, model_summary, penalty_path
 from goco_mpi.report.comparison import Variant, best, is_median_bound, measure_variants, median_cost
 from goco_mpi.report.console import UNKNOWN, number_cell, print_table, table_console, without_empty_columns
 from goco_mpi.report.curves import COSTS, LABELS, at_most, cost_to, has_cost, is_upper_bound, percent, progress_of
+from goco_mpi.report.differences import print_differences, settings_of
 from goco_mpi.report.headline import description, progress_text
 from goco_mpi.report.run_report import RunReport, median_rate, searches
 from goco_mpi.report.scaling_notes import PADDED, is_padded
 
-TARGETS = (1e-1, 1e-2, 1e-3, 1e-6)
+TARGETS = {"suboptimality": (1e-1, 1e-2, 1e-3, 1e-6), "loss": (0.5, 0.2, 0.1, 0.01)}
+"""The default targets for each measure of the progress. A loss does not come near 0."""
 
 
 def print_model(run: RunReport, shown: effects.Shown | None, gap: float) -> None:
@@ -46,7 +48,7 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
     from rich.table import Table
 
     titles = ["run", f"time to {percent(gap)}", "times as fast", f"rounds to {percent(gap)}", "rounds/s", "waiting"]
-    titles += ["remaining error", "loss", "test score"]
+    titles += ["remaining error", "loss", "test loss", "test score"]
     times, rows = [cost_to(run.history, "wall_s", gap) for run in runs], []
     bounds = [is_upper_bound(progress_of(run), gap) for run in runs]
     for run, seconds, is_bound in zip(runs, times, bounds, strict=True):
@@ -69,6 +71,7 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
                 _percent(median_rate(run, "wait_s") if len(run.ranks) > 1 else None),
                 _percent(result["suboptimality"]),
                 number_cell(result["loss"], "{:.4g}"),
+                number_cell(result.get("test_loss"), "{:.4g}"),
                 run.score_text or UNKNOWN,
             ]
         )
@@ -82,7 +85,8 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
         table.add_row(*row)
     console = table_console(140)
     console.print(table)
-    for sentence in filter(None, (run.rank_error_text for run in runs)):
+    print_differences([(run.name, settings_of(run)) for run in runs])
+    for sentence in filter(None, (text for run in runs for text in (run.rank_error_text, run.rank_score_text))):
         console.print(sentence, soft_wrap=True)
     for run in runs:
         for sentence in filter(None, (model_summary.sentence(run), run.bias, slow_text(run.run["result"]))):
@@ -120,44 +124,58 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
         )
 
 
-def print_costs(variants: Sequence[Variant], targets: Sequence[float], best_of: str | None = None) -> None:
+def print_costs(variants: Sequence[Variant], targets: Sequence[float] | None, best_of: str | None = None) -> None:
     """Print the cost of every variant to each target, as medians over the seeds.
 
     Parameters
     ----------
     variants : sequence of Variant
-    targets : sequence of float
-        Remaining errors, as fractions of the initial one.
+    targets : sequence of float or None
+        Remaining errors, as fractions of the initial one. None: the `TARGETS`.
     best_of : str, optional
         A key for which only the `best` value of each variant is printed, separately for each target.
     """
+    column = measure_variants(variants)
+    sections = [
+        (percent(target), target, variants if best_of is None else best(variants, best_of, target))
+        for target in targets or TARGETS[column]
+    ]
+    print_sections(f"Median cost until the {LABELS[column]} is at most the target", column, sections)
+    print_doubts(variants)
+
+
+def print_sections(title: str, column: str, sections: Sequence[tuple[str, float, Sequence[Variant]]]) -> None:
+    """Print the costs until a column is at most a target. A section has its title, that target, and its variants."""
     from rich.table import Table
 
-    column = measure_variants(variants)
-    histories = [history for variant in variants for history in variant.histories]
+    histories = [history for *_, variants in sections for variant in variants for history in variant.histories]
     costs = [cost for cost in COSTS if any(has_cost(history, cost) for history in histories)]
-    title = f"Median cost until the {LABELS[column]} is at most the target"
     table = Table(header_style="bold", title=title, title_justify="left")
     table.add_column("target", no_wrap=True)
     table.add_column("variant", overflow="fold")
     for cost in costs:
         table.add_column(COSTS[cost][0], justify="right")
     table.add_column("reached by", justify="right", no_wrap=True)
-    for target in targets:
-        for number, variant in enumerate(variants if best_of is None else best(variants, best_of, target)):
+    for name, target, variants in sections:
+        for number, variant in enumerate(variants):
             n_reached = median_cost(variant, "round", target, column)[1]
             n_runs = len(variant.histories) + variant.n_failed
             cells = [_median_cell(variant, cost, target, column) if n_runs else UNKNOWN for cost in costs]
-            table.add_row("" if number else percent(target), variant.label, *cells, f"{n_reached} of {n_runs}")
+            table.add_row("" if number else name, variant.label, *cells, f"{n_reached} of {n_runs}")
         table.add_section()
-    console = table_console()
-    console.print(table)
+    table_console().print(table)
+
+
+def print_doubts(variants: Sequence[Variant]) -> None:
+    """Print the settings in which variants differ beside those of their labels, and the faults of their runs."""
+    labelled = {key for variant in variants for key in variant.settings}
+    print_differences([(variant.name or variant.label, variant.keys) for variant in variants], labelled)
     for text, n_runs in (
         ("failed and count as never reaching a target", sum(variant.n_failed for variant in variants)),
         ("are not done yet and do not count", sum(variant.n_missing for variant in variants)),
     ):
         if n_runs:
-            console.print(f"{n_runs} runs {text}.")
+            print(f"{n_runs} runs {text}.")
     for variant in variants:
         for warnings in filter(None, (variant.biases, variant.unfinished)):
             print(f"{variant.label}, {len(warnings)} of {len(variant.histories)} runs. {warnings[0]}")

@@ -1,9 +1,11 @@
 """Read the runs of a scaling study, and compare their times on different numbers of ranks."""
 
+import contextlib
+import csv
 import json
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -14,8 +16,19 @@ from goco_mpi.config.compatibility import with_ranks
 from goco_mpi.config.default_copies import default_copies
 from goco_mpi.config.readable_config import readable_config
 from goco_mpi.errors import InputError
+from goco_mpi.record.output_file import unmarked
 from goco_mpi.record.run_directory import RunRecord, read_run
-from goco_mpi.report.curves import cost_to, is_upper_bound, measure, progress_of, resolution
+from goco_mpi.report.curves import (
+    SHORTFALL,
+    cost_to,
+    is_upper_bound,
+    measure,
+    progress_of,
+    resolution,
+    sign_of_score,
+    with_shortfall,
+)
+from goco_mpi.report.differences import difference_lines, settings_of
 from goco_mpi.report.engines import engine_of
 from goco_mpi.report.scaling_notes import (
     PADDED,
@@ -28,12 +41,24 @@ from goco_mpi.report.scaling_notes import (
     undivided_times,
     unequal_threads,
 )
+from goco_mpi.simulate.sweeps.sweep_file import RESULTS
 
 N_SAMPLES = "data.synthetic.n_samples"
 PROBLEM = ("data.", "model.")
 """Beginnings of the keys that must be the same in all runs."""
 BY_METHOD_OR_SIZE = ("data.partition", "data.shards", N_SAMPLES)
 """Keys of the problem that may differ: their defaults depend on the method or the number of ranks."""
+OF_SIZE = (
+    "ranks",
+    "data.shards",
+    N_SAMPLES,
+    "simulate.gradient_s",
+    "rows_per_gradient",
+    "placement.ranks_per_node",
+    "placement.nodes",
+    "method.kind",
+)
+"""Settings that follow from the number of ranks, or that the label of a line has."""
 NO_EFFECT = (
     "seed",
     "record.",
@@ -60,6 +85,8 @@ class Point:
         Median time of the runs; inf if they did not reach the remaining error, or were stopped.
     speed_up, efficiency : float
         Compared with the same method on the fewest ranks, without slow ranks if there are such runs. NaN if unknown.
+    score : float
+        Median of the last test scores; NaN without one.
     """
 
     n_ranks: int
@@ -67,6 +94,7 @@ class Point:
     time_s: float
     speed_up: float
     efficiency: float
+    score: float = math.nan
 
 
 @dataclass(frozen=True)
@@ -109,6 +137,10 @@ class Study:
         Sentences on the limits of the times.
     has_whole_jobs : bool
         Whether the times include the start, the loading and the evaluation.
+    score_name : str
+        Empty if no run has a test score.
+    score_target : str
+        The score up to which the time is taken in place of ``gap``, in words.
     """
 
     weak: bool
@@ -117,6 +149,8 @@ class Study:
     lines: list[Line]
     notes: tuple[str, ...] = ()
     has_whole_jobs: bool = False
+    score_name: str = ""
+    score_target: str = ""
 
     @property
     def whole(self) -> str:
@@ -124,7 +158,7 @@ class Study:
         return "of the whole job" if self.has_whole_jobs else "of all rounds"
 
 
-def read_study(paths: Sequence[Path], gap: float) -> Study:
+def read_study(paths: Sequence[Path], gap: float, score: float | None = None) -> Study:
     """Read all finished runs in some directories and below them.
 
     Parameters
@@ -132,6 +166,8 @@ def read_study(paths: Sequence[Path], gap: float) -> Study:
     paths : sequence of Path
     gap : float
         Remaining error up to which the time is taken, if all runs have recorded it.
+    score : float, optional
+        The test score up to which the time is taken instead.
 
     Raises
     ------
@@ -146,24 +182,25 @@ def read_study(paths: Sequence[Path], gap: float) -> Study:
         if run.run["result"]["wall_s"] is None:
             raise InputError(f"{str(run.path)!r} was simulated without time. Simulate it with --time.")
     weak = _is_weak(runs)
-    known = measure(run.history for run in runs) == "suboptimality"
-    has_whole_jobs = not known and all("job_s" in run.run["result"] for run in runs if not run.unfinished)
-    column = "job_s" if has_whole_jobs else "wall_s"
+    score_name = max(run.score_name for run in runs)
+    if score is not None and not all(run.score_name for run in runs):
+        raise InputError("--test-score needs runs with a test score. Run them with test rows, or leave the option out.")
+    known = score is None and measure(run.history for run in runs) == "suboptimality"
+    has_whole_jobs = (
+        score is None and not known and all("job_s" in run.run["result"] for run in runs if not run.unfinished)
+    )
+    if score is None:
+        times_s = [_time_s(run, gap if known else None, "job_s" if has_whole_jobs else "wall_s") for run in runs]
+    else:
+        sign = sign_of_score(score_name, (run.history for run in runs))
+        times_s = [cost_to(with_shortfall(run.history, sign), "wall_s", -sign * score, SHORTFALL) for run in runs]
     timed = [
-        StudyRun(run, label, _n_ranks(run), _is_simulated(run), _time_s(run, gap if known else None, column))
-        for run, label in zip(runs, _method_labels(runs), strict=True)
+        StudyRun(run, label, _n_ranks(run), _is_simulated(run), time_s)
+        for run, label, time_s in zip(runs, _method_labels(runs, _variant_names(paths)), times_s, strict=True)
     ]
-    times: dict[tuple[str, str], dict[tuple[int, bool], list[float]]] = {}
-    for one in timed:
-        line = times.setdefault((one.method, slowness_of(one.record.run["config"]["inject"])), {})
-        line.setdefault((one.n_ranks, one.is_simulated), []).append(one.time_s)
-    medians = {line: {place: median(each) for place, each in times[line].items()} for line in sorted(times)}
-    lines = [
-        Line(label, slowness, _points(own, medians.get((label, ""), own), weak))
-        for (label, slowness), own in medians.items()
-    ]
+    lines = _lines(timed, weak)
     shared = list(shared_nodes(timed))
-    if known and (note := resolution(map(progress_of, runs))):
+    if (known or score is not None) and (note := resolution(map(progress_of, runs))):
         notes.append(note)
     if not weak:
         notes += undivided_times(timed)
@@ -181,7 +218,50 @@ def read_study(paths: Sequence[Path], gap: float) -> Study:
     ]
     notes += [f"{run.path}. {run.bias}" for run in runs if run.bias]
     notes += [run.unfinished for run in runs if run.unfinished]
-    return Study(weak, gap if known else None, "ranks" if shared else "nodes", lines, tuple(notes), has_whole_jobs)
+    differing = difference_lines([(one.method, settings_of(one.record)) for one in timed], OF_SIZE)
+    notes += [f"The lines differ in {line}" for line in differing if not line.startswith("inject.")]
+    return Study(
+        weak=weak,
+        gap=gap if known else None,
+        unit="ranks" if shared else "nodes",
+        lines=lines,
+        notes=tuple(notes),
+        has_whole_jobs=has_whole_jobs,
+        score_name=score_name,
+        score_target="" if score is None else f"a test {score_name} of {score:g}",
+    )
+
+
+def _lines(timed: Sequence[StudyRun], weak: bool) -> list[Line]:
+    """Return the medians of the runs that differ only in the seed, by method and slowness."""
+    groups: dict[tuple[str, str], dict[tuple[int, bool], list[StudyRun]]] = {}
+    for one in timed:
+        line = groups.setdefault((one.method, slowness_of(one.record.run["config"]["inject"])), {})
+        line.setdefault((one.n_ranks, one.is_simulated), []).append(one)
+    medians = {
+        line: {place: median(one.time_s for one in each) for place, each in groups[line].items()}
+        for line in sorted(groups)
+    }
+
+    def with_score(point: Point, line: tuple[str, str]) -> Point:
+        scores = [one.record.run["result"].get("test_score") for one in groups[line][point.n_ranks, point.simulated]]
+        return point if None in scores else replace(point, score=median(scores))
+
+    return [
+        Line(*line, [with_score(point, line) for point in _points(own, medians.get((line[0], ""), own), weak)])
+        for line, own in medians.items()
+    ]
+
+
+def _variant_names(paths: Sequence[Path]) -> dict[str, str]:
+    """Return the names that sweeps have given their runs, by the name of the directory of a run."""
+    names = {}
+    for path in paths:
+        with contextlib.suppress(OSError, ValueError, KeyError, csv.Error), (path / RESULTS).open(newline="") as file:
+            names |= {
+                row["run"].partition("/")[0]: unmarked(row["variant"]) for row in csv.DictReader(file) if row["run"]
+            }
+    return names
 
 
 def _run_directories(paths: Sequence[Path]) -> list[Path]:
@@ -234,10 +314,14 @@ def _is_weak(runs: Sequence[RunRecord]) -> bool:
     )
 
 
-def _method_labels(runs: Sequence[RunRecord]) -> list[str]:
-    """Return the method of each run, with the keys by which runs of the same method differ."""
-    kinds = [str(run.run["config"]["method"]["kind"]) for run in runs]
-    settings = [_settings(run) for run in runs]
+def _method_labels(runs: Sequence[RunRecord], names: Mapping[str, str]) -> list[str]:
+    """Return the name of each run's variant or else of its method, with the keys by which runs of that name differ."""
+    methods = [str(run.run["config"]["method"]["kind"]) for run in runs]
+    kinds = [
+        names.get(run.path.name) or names.get(run.path.parent.name) or method
+        for run, method in zip(runs, methods, strict=True)
+    ]
+    settings = [_settings(run) | {"method.kind": method} for run, method in zip(runs, methods, strict=True)]
     pairs = zip(runs, settings, strict=True)
     _mark_default_copies([(run, own) for run, own in pairs if engine_of(run.run["config"]).has_solver])
     slowness = [slowness_of(run.run["config"]["inject"]) for run in runs]

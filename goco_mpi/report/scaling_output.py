@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from goco_mpi.errors import InputError
-from goco_mpi.report.console import table_console
+from goco_mpi.report.console import number_cell, table_console
 from goco_mpi.report.curves import percent
-from goco_mpi.report.figures import FILE_STYLE, add_legend, pyplot, save, study_styles
+from goco_mpi.report.figures import add_legend, pyplot, save, size_of, study_styles, style_of
 from goco_mpi.report.scaling import Point, Study
 
 if TYPE_CHECKING:
@@ -38,11 +38,12 @@ def save_study(study: Study, path: Path, title: str = "") -> None:
     drawn = [(line, [point for point in line.points if math.isfinite(point.efficiency)]) for line in study.lines]
     drawn = [(line, points) for line, points in drawn if any(point.time_s < math.inf for point in points)]
     if not drawn:
-        raise InputError("--figure needs runs that reached the remaining error. Got none. Raise --gap.")
+        raise InputError("--figure needs runs that reached their target. Got none. Raise --gap, or change --targets.")
     sizes = sorted({point.n_ranks for _, points in drawn for point in points})
     until = study.whole if study.gap is None else f"to {percent(study.gap)} of the error"
-    with plt.rc_context(FILE_STYLE):
-        figure, (times, efficiencies) = plt.subplots(1, 2, figsize=(8.2, 3.9))
+    until = f"to {study.score_target}" if study.score_target else until
+    with plt.rc_context(style_of(path)):
+        figure, (times, efficiencies) = plt.subplots(1, 2, figsize=size_of(path, 1, 2, on_screen=(8.2, 3.9)))
         try:
             styles = study_styles([(line.method, line.slowness) for line, _ in drawn])
             for style, (line, points) in zip(styles, drawn, strict=True):
@@ -92,9 +93,11 @@ def print_study(study: Study) -> None:
     from rich.table import Table
 
     until = study.whole if study.gap is None else f"until {percent(study.gap)} of the initial error is left"
+    until = f"to {study.score_target}" if study.score_target else until
+    scores = [f"test {study.score_name}"] if study.score_name else []
     table = Table(header_style="bold")
     table.add_column("method", overflow="fold")
-    for column in (study.unit, "seconds", "relative time" if study.weak else "speed-up", "efficiency"):
+    for column in (study.unit, "seconds", "relative time" if study.weak else "speed-up", "efficiency", *scores):
         table.add_column(column, justify="right", no_wrap=True)
     for line in study.lines:
         for number, point in enumerate(line.points):
@@ -107,6 +110,7 @@ def print_study(study: Study) -> None:
                 f"{point.time_s:.3g}" if point.time_s < 1.0 else f"{point.time_s:.2f}" if reached else "never",
                 f"{ratio:.2f}" if known else "-",
                 percent(point.efficiency) if known else "-",
+                *(number_cell(point.score, "{:.4g}") for _ in scores),
                 *(["simulated"] if point.simulated else []),  # the table gets this column when a row needs it
             )
         table.add_section()

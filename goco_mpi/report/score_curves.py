@@ -3,6 +3,7 @@
 import itertools
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -10,16 +11,24 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import InputError
-from goco_mpi.report import comparison, figures
+from goco_mpi.report import comparison, figures, run_table
 from goco_mpi.report.comparison import Variant
-from goco_mpi.report.console import print_table
-from goco_mpi.report.curves import COSTS, History
+from goco_mpi.report.console import number_cell, print_table, without_empty_columns
+from goco_mpi.report.curves import COSTS, SHORTFALL, History, sign_of_score, with_shortfall
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 SCORE = "test_score"
+FURTHER = {
+    "test_loss": "test loss",
+    "rank_score_mean": "mean of single ranks",
+    "rank_score_min": "lowest rank",
+    "rank_score_max": "highest rank",
+}
 PANELS = ("wall_s", "round", "bytes_sent")
+TARGET_MARGIN = 0.01
+"""Part of a last score by which a default target is worse."""
 MAX_LINEAR_RATIO = 4.0
 """Ratio of the highest to the lowest cost of the variants, above which the axis of that cost is logarithmic."""
 MARGIN = 0.05
@@ -49,16 +58,39 @@ def scored(variants: Sequence[Variant]) -> list[Variant]:
     return found
 
 
-def best(variants: Sequence[Variant], key: str) -> list[Variant]:
-    """Choose among `scored` variants that differ only in ``key`` the one with the highest median of the last scores.
+def sign_of(variants: Sequence[Variant]) -> float:
+    """Return 1 if a higher score of the `scored` variants is better, and -1 if a lower one is."""
+    name = max(variant.score_name for variant in variants)
+    return sign_of_score(name, (history for variant in variants for history in variant.histories))
 
-    A run that failed has the lowest score.
+
+def best(variants: Sequence[Variant], key: str) -> list[Variant]:
+    """Choose among `scored` variants that differ only in ``key`` the one with the best median of the last scores.
+
+    A run that failed has the worst score.
     """
+    sign = sign_of(variants)
 
     def order(variant: Variant) -> float:
-        return comparison.lower_median([*-_last(variant.histories, SCORE), *[math.inf] * variant.n_failed])
+        return comparison.lower_median([*(-sign * _last(variant.histories, SCORE)), *[math.inf] * variant.n_failed])
 
     return comparison.first_by(variants, key, order)
+
+
+def print_costs(variants: Sequence[Variant], targets: Sequence[float] | None, sign: float) -> None:
+    """Print the costs of the `scored` variants until their score is as good as each target."""
+    shown = [replace(one, histories=[with_shortfall(history, sign) for history in one.histories]) for one in variants]
+    sections = [(f"{target:g}", -sign * target, shown) for target in targets or _usual_targets(variants, sign)]
+    title = f"Median cost until the {_label(variants)} is {'at least' if sign > 0.0 else 'at most'} the target"
+    run_table.print_sections(title, SHORTFALL, sections)
+
+
+def _usual_targets(variants: Sequence[Variant], sign: float) -> list[float]:
+    """Return scores just below the last ones of the worst and of the best variant."""
+    ends = [float(np.median(sign * _last(variant.histories, SCORE))) for variant in variants]
+    return sorted(
+        {float(f"{sign * (end - TARGET_MARGIN * abs(end)):.3g}") for end in (min(ends), max(ends))}, reverse=sign < 0.0
+    )
 
 
 def print_scores(variants: Sequence[Variant]) -> None:
@@ -66,13 +98,22 @@ def print_scores(variants: Sequence[Variant]) -> None:
     rows = []
     for variant in variants:
         scores = _last(variant.histories, SCORE)
-        rows.append([variant.label, *(f"{of(scores):.4g}" for of in (np.median, np.min, np.max)), len(scores)])
-    print_table(["variant", f"{_label(variants)} at the end", "lowest", "highest", "runs"], rows, n_texts=1)
+        further = [np.median([one.get(name, [np.nan])[-1] for one in variant.histories]) for name in FURTHER]
+        numbers = [*(of(scores) for of in (np.median, np.min, np.max)), *further]
+        rows.append([variant.label, *(number_cell(one, "{:.4g}") for one in numbers), str(len(scores))])
+    titles = ["variant", f"{_label(variants)} at the end", "lowest", "highest", *FURTHER.values(), "runs"]
+    print_table(*without_empty_columns(titles, rows), n_texts=1)
+
+
+def print_points(variants: Sequence[Variant]) -> None:
+    """Print which variants have no curve in the figure."""
     if points := [variant.label for variant in variants if not _has_curve(variant.histories)]:
         print(f"The figure has a point for {'; '.join(points)}, as only the last parameters were scored.")
 
 
-def save_scores(variants: Sequence[Variant], path: Path, title: str = "", floor: float | None = None) -> None:
+def save_scores(
+    variants: Sequence[Variant], path: Path, title: str = "", floor: float | None = None, panels: Sequence[str] = ()
+) -> None:
     """Draw the test score of the `scored` variants on a linear axis that begins at ``floor``, and save the figure.
 
     Raises
@@ -94,7 +135,7 @@ def save_scores(variants: Sequence[Variant], path: Path, title: str = "", floor:
         _plot(axes, runs, cost, styles)
         axes.set_ylim(lowest - margin if floor is None else floor, scores.max() + margin)
 
-    figures.save_panels(variants, path, title, PANELS, _label(variants), draw)
+    figures.save_panels(variants, path, title, panels or PANELS, _label(variants), draw)
 
 
 def _plot(axes: Axes, runs: figures.Runs, cost: str, styles: Sequence[dict[str, Any]]) -> None:

@@ -11,7 +11,7 @@ from goco_mpi.report import rank_figures
 from goco_mpi.report.activity import SLOW_GRADIENT_RATIO, RankState
 from goco_mpi.report.comparison import history_of
 from goco_mpi.report.curves import COSTS, LABELS, has_cost, measure, relative
-from goco_mpi.report.figures import WIDTH, inline_svg, plot_curves
+from goco_mpi.report.figures import WIDTH, inline_svg, line_style, plot_curves, plot_median
 from goco_mpi.report.run_report import RunReport, is_about_model, shows
 from goco_mpi.upgrade.step_rules import has_present_stated_rates
 
@@ -68,6 +68,8 @@ def progress(runs: Sequence[RunReport]) -> list[PageFigure]:
     figures = [
         _progress(runs, cost, column, f"{LABELS[column].capitalize()} against {COSTS[cost][0]}") for cost in costs
     ]
+    if not is_about_model(runs) and all(np.isfinite(run.record.history["test_score"]).all() for run in runs):
+        figures.append(_scores(runs))
     if not shows(runs, "consensus"):
         return figures
     caption = "Consensus distance: root mean square distance of the ranks' parameters from their mean"
@@ -99,6 +101,21 @@ def _progress(runs: Sequence[RunReport], cost: str, column: str, caption: str) -
         axes.set_ylabel(LABELS[column])
 
     return PageFigure(_markup(inline_svg(f"{column}-{cost}", fill)), f"{caption}.", "; ".join(ends))
+
+
+def _scores(runs: Sequence[RunReport]) -> PageFigure:
+    cost, name = "wall_s" if all(run.timed for run in runs) else "round", f"test {runs[0].record.score_name}"
+    histories = [run.record.history for run in runs]
+
+    def fill(axes: Axes) -> None:
+        for place, (run, history) in enumerate(zip(runs, histories, strict=True)):
+            plot_median(axes, run.name, [history], cost, "test_score", line_style(place))
+        axes.set_xlim(left=0.0)
+        axes.set_xlabel(COSTS[cost][0])
+        axes.set_ylabel(name, parse_math=False)
+
+    alt = "; ".join(f"{run.name} ends with {run.record.score_text}" for run in runs)
+    return PageFigure(_markup(inline_svg("test-score", fill)), f"The {name} against {COSTS[cost][0]}.", alt)
 
 
 def activity(run: RunReport, place: int) -> RunFigures:

@@ -7,6 +7,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.config.schema import RecordConfig
 from goco_mpi.core.local_objective import LocalObjective, RowObjective
 from goco_mpi.linear.model_scores import ModelScores, scores_of
 from goco_mpi.mpi.membership.large_messages import broadcast
@@ -16,6 +17,7 @@ from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.sums import Computation, Sums, computed_alone
 from goco_mpi.pieces.terms import Term, dense
 from goco_mpi.protocol import attendance
+from goco_mpi.record import history_columns
 from goco_mpi.record.recorders import Snapshots
 
 CHUNK_BYTES = 16 << 20
@@ -29,7 +31,7 @@ def history(
     losses: dict[int, float] | None = None,
     equal: bool = False,
     recomputes: bool = False,
-    with_rank_loss: bool = False,
+    record: RecordConfig = RecordConfig(),  # noqa: B008 - it is frozen
 ) -> tuple[list[dict[str, Any]], Array]:
     """Evaluate the mean of the parameters at every recorded round. Collective.
 
@@ -48,10 +50,10 @@ def history(
     rounds, median_times, newest, counted, first_rank = _align(comm, snapshots, equal)
     counts, n_counted = counted[comm.Get_rank()], counted.sum(axis=0)
     known = np.array([(losses or {}).get(round_, np.nan) / size for round_ in rounds])
-    totals = np.zeros((len(rounds), 6))
-    totals[:, 0], totals[:, 4:] = known, np.array(snapshots.costs)[newest]
+    totals = np.zeros((len(rounds), 7))
+    totals[:, 0], totals[:, 5:] = known, np.array(snapshots.costs)[newest]
     if (own_first := snapshots.rounds[0]) > rounds[0]:  # the earlier costs of this rank are unknown
-        totals[:, 4:] *= np.minimum(np.divide(rounds, own_first), 1.0)[:, None]
+        totals[:, 5:] *= np.minimum(np.divide(rounds, own_first), 1.0)[:, None]
     params = [snapshots.params[index] for index in newest]
     if snapshots.keeps_params:
         means = _means(session, params, counts, n_counted)
@@ -60,30 +62,41 @@ def history(
             params[0] = broadcast(comm, params[0], first_rank)
         means = ((row, params[row], 0.0) for row in sorted({0, len(rounds) - 1}))
     for row, mean, squares in means:
-        loss = local.loss(mean) if recomputes or np.isnan(known[row]) else known[row]
-        totals[row, :4] = loss, squares, *(local.test_scores(mean) or (0.0, 0.0))
+        loss_of = local.loss if row in (0, len(rounds) - 1) else local.sampled_loss
+        loss = loss_of(mean) if recomputes or np.isnan(known[row]) else known[row]
+        totals[row, :5] = loss, squares, *local.test_sums(mean)
     comm.Allreduce(MPI.IN_PLACE, totals)
-    medians = {}
-    for row in range(len(rounds)) if with_rank_loss and not equal else ():
-        parts = [local.loss(broadcast(comm, params[row], rank)) for rank in np.flatnonzero(counted[:, row]).tolist()]
-        medians[rounds[row]] = np.median(comm.allreduce(np.array(parts)))
+    of_ranks: dict[int, dict[str, float | None]] = {}
+    for row, (loss, _, *test) in enumerate(totals[:, :5]) if record.rank_loss or record.rank_scores else ():
+        if equal:
+            parts = np.array([[loss, *test]])
+        else:
+            each = (broadcast(comm, params[row], rank) for rank in np.flatnonzero(counted[:, row]).tolist())
+            parts = comm.allreduce(np.array([_sums_of_rank(local, one, record) for one in each]))
+        of_ranks[rounds[row]] = history_columns.of_ranks(parts, record)
     rows = [
         {
             "round": int(round_),
             "wall_s": float(time_s),
             "loss": float(loss),
             "consensus_distance": float(np.sqrt(squares / n_ranks)),
-            "test_score": float(scores / n_test) if n_test else None,
+            **history_columns.of_test_rows(*test),
             "bytes_sent": float(n_bytes / size),
             "shard_gradients": float(n_gradients / size),
-            **({"rank_loss": float(medians.get(round_, loss))} if with_rank_loss else {}),
+            **of_ranks.get(round_, {}),
         }
-        for round_, time_s, n_ranks, (loss, squares, scores, n_test, n_bytes, n_gradients) in zip(
+        for round_, time_s, n_ranks, (loss, squares, *test, n_bytes, n_gradients) in zip(
             rounds, median_times, n_counted, totals, strict=True
         )
         if snapshots.keeps_params or not np.isnan(loss) or round_ in (rounds[0], rounds[-1])
     ]
     return rows, mean.copy()
+
+
+def _sums_of_rank(local: LocalObjective, params: Array, record: RecordConfig) -> list[float]:
+    """Return this rank's part of the loss and of the test sums at the parameters of some rank, as far as needed."""
+    loss = local.loss(params) if record.rank_loss else 0.0
+    return [loss, *(local.test_sums(params)[:2] if record.rank_scores else (0.0, 0.0))]
 
 
 def _align(

@@ -158,7 +158,7 @@ class Evaluation:
             local = with_new_owners(run.layout, local, session.rank, survivors)
             self.owned_shards = list(itertools.compress(held, survivors.owned(session.rank, held)))
         self._history, self._mean_params = evaluate.history(
-            session, local, run.snapshots, losses, self._are_equal, bool(self._failed), config.record.rank_loss
+            session, local, run.snapshots, losses, self._are_equal, bool(self._failed), config.record
         )
         self._loss_start = None if run.resumed_from is None else session.comm.allreduce(local.loss(run.problem.start))
         outcome, self.given = self._collected(last_round, scratch)
@@ -200,6 +200,7 @@ class Evaluation:
             slow=find_slow(paces, problem.loading.late, layout.piece_holders.slowness),
             deal=deal_rows(layout.piece_holders, session.hosts),
             holders=layout.listed_holders(),
+            in_effect=layout.in_effect(),
             sites=None if problem.loading.rows is None else problem.loading.rows.sites,
             set_up_s=middle(set_ups_s) or None,
             first_params=problem.start if problem.start.any() else None,

@@ -18,8 +18,8 @@ from goco_mpi.run.loading import Loading, spare_in_gossip
 
 def build_model(
     session: Session, layout: Layout, before: DataIdentity | None
-) -> tuple[OwnProblem, Loading, DataIdentity]:
-    """Return this rank's model, the facts of its loading, and the identity of the first rank's model. Collective.
+) -> tuple[OwnProblem, Layout, Loading, DataIdentity]:
+    """Return this rank's model, its layout, the facts of its loading, and the identity of the first model. Collective.
 
     If the layout allows, the others begin without a slow or frozen rank, which then checks its model alone.
     ``before`` is the identity with which a resumed run began.
@@ -32,15 +32,14 @@ def build_model(
     began_s, kind = time.perf_counter(), layout.config.model.kind
 
     @functools.cache
-    def build() -> OwnProblem:
+    def build() -> tuple[OwnProblem, Layout]:
         problem = OwnProblem(layout.config, slice(session.rank, None, session.size))
-        ModelSize.of(layout, len(problem.start)).check_memory(
-            min(process_bytes(), node_bytes() // session.ranks_on_node)
-        )
-        return problem
+        adapted, available = problem.adapted(layout), min(process_bytes(), node_bytes() // session.ranks_on_node)
+        ModelSize.of(adapted, len(problem.start)).check_memory(available)
+        return problem, adapted
 
     def compare(ranks: Ranks) -> DataIdentity:
-        first, *_ = identities = ranks.gather_or_raise(lambda: build().identity)
+        first, *_ = identities = ranks.gather_or_raise(lambda: build()[0].identity)
         for rank, identity in zip(ranks.on_time, identities, strict=True):
             if subject := difference(first, identity):
                 raise ranks.agreed(_other_model(kind, subject, ranks.on_time[0], rank))
@@ -61,17 +60,18 @@ def build_model(
     else:
         first = compare(session)
     assert first is not None
-    problem = build()
+    problem, adapted = build()
     if subject := difference(first, problem.identity):  # only a late rank finds one
         raise _other_model(kind, subject, readers.on_time[0], session.rank)
-    if readers.root and (notice := ModelSize.of(layout, len(problem.start)).notice):
+    if readers.root and (notice := ModelSize.of(adapted, len(problem.start)).notice):
         notify(notice)
-    return problem, Loading(load_s=time.perf_counter() - began_s, readers=readers, sizes=problem.sizes), before or first
+    loading = Loading(load_s=time.perf_counter() - began_s, readers=readers, sizes=problem.sizes)
+    return problem, adapted, loading, before or first
 
 
 def _other_model(kind: str, subject: str, first: int, rank: int) -> InputError:
     return InputError(
         f"model.kind = {kind!r} must build the same model on all ranks, but {subject} differ between ranks {first} and "
-        f"{rank}. Draw all random numbers from the function's argument seed. Let "
+        f"{rank}. Draw all random numbers from one seed, such as the function's argument. Let "
         "each rank load all rows, from the same files."
     )

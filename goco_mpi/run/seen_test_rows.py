@@ -64,6 +64,10 @@ def _has_same_rows(one: DataIdentity, other: DataIdentity, has_same_seed: bool) 
     return (has_same_seed or has_data) and difference(rows(one), rows(other)) is None
 
 
+def _unscored(row: dict[str, Any]) -> dict[str, Any]:
+    return {name: None if name.startswith(("test_", "rank_score")) else value for name, value in row.items()}
+
+
 def without_scores(outcome: Outcome, n_train: int) -> Outcome:
     """Return the outcome of a run that began with knowledge of its test rows, with only the scores that are honest.
 
@@ -72,11 +76,11 @@ def without_scores(outcome: Outcome, n_train: int) -> Outcome:
     penalty = outcome.penalty
     has_converged = outcome.stopped_by in SOLVER_ENDS if outcome.converged is None else outcome.converged
     if penalty and has_converged and (penalty["l2"] or penalty["l1"] or n_train > outcome.stacked_params.shape[1]):
-        first_rows = [{**row, "test_score": None} for row in outcome.history[:-1]]
+        first_rows = list(map(_unscored, outcome.history[:-1]))
         return replace(outcome, history=[*first_rows, outcome.history[-1]])
     return replace(
         outcome,
-        history=[{**row, "test_score": None} for row in outcome.history],
+        history=list(map(_unscored, outcome.history)),
         refit=outcome.refit and outcome.refit | {"test_score": None},
         test_baseline=None,
         test_log_loss=None,

@@ -4,6 +4,7 @@ import math
 import time
 from typing import Any
 
+from goco_mpi.core.own_rows import OwnRows
 from goco_mpi.exact_sums.rules.sum_rounds import SumRounds
 from goco_mpi.mpi.output import StatusFile
 from goco_mpi.protocol.observed_rounds import Rounds
@@ -49,6 +50,17 @@ class LossClock:
         self._last = round_ // self.every
 
 
+def _measures(rank: Rounds) -> dict[str, float]:
+    """Return this rank's part of the loss. A model of the user also gives the scores of its part of the test rows."""
+    local = rank.context.local
+    if not isinstance(local, OwnRows):
+        return {"loss": part} if math.isfinite(part := rank.loss_part()) else {}
+    scores, n_rows, _ = local.test_sums(rank.params)
+    rank.test_score = scores / n_rows if n_rows else None
+    found = {"loss": local.sampled_loss(rank.params), "scores": scores, "test_rows": n_rows}
+    return {name: value for name, value in found.items() if math.isfinite(value)}
+
+
 class StatusWriter(Observer):
     """Notes the status of one rank while the run lasts."""
 
@@ -71,11 +83,10 @@ class StatusWriter(Observer):
         """Copy the rank's numbers if a new status is due."""
         if self._clock.due(rank.round) and not (isinstance(rank, SumRounds) and rank.known_loss() is None):
             before = time.perf_counter()
-            part = rank.loss_part()
+            self._loss = _measures(rank)
             now = time.perf_counter()
             n_rounds = max(rank.round - self._first_round, 1)
             self._clock.computed(rank.round, now - before, (now - self._start_s) / n_rounds)
-            self._loss = {"loss": part} if math.isfinite(part) else {}
         if self._file.is_due:
             self._file.update(**self._numbers(rank))
 

@@ -172,7 +172,7 @@ def _load(
         return _load_rows(session, layout, location, point, stack)
     from goco_mpi.run.own_loading import build_model
 
-    problem, loading, identity = build_model(session, layout, None if point is None else point.data)
+    problem, layout, loading, identity = build_model(session, layout, None if point is None else point.data)
     point = None if point is None else dataclasses.replace(point, data=identity)
     local = problem.local_objective(layout, session.rank)
     return _Loaded(layout, local, problem.start, loading, point, problem.described)

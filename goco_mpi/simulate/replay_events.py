@@ -155,7 +155,7 @@ def replay_allreduce(
         if own.table.shape != first.shape or (own.table != first).any():
             raise RunError(f"The events are inconsistent: rank {rank} has other rounds than rank 0.")
     states = [begin.state for begin in starts] if starts else [method.start(start, context) for context in contexts]
-    messages = np.empty((len(contexts), method.message_size(start.size)))
+    messages = np.empty((len(contexts), method.message_size(start.size)), method.number_type)
     no_mixing = Mixing(np.empty(0), 0)
     for round_, point in zip(events[0].rounds[:-1].tolist(), events[0].points[:-1].tolist(), strict=True):
         if point != round_:
@@ -168,10 +168,10 @@ def replay_allreduce(
         mean = messages.mean(axis=0)
         if disturbed:
             signs = 1.0 - 2.0 * ((np.arange(mean.size) + round_) % 2)
-            mean += signs * np.finfo(np.float64).eps * np.abs(messages).max(axis=0)
+            mean += signs * np.finfo(method.number_type).eps * np.abs(messages).max(axis=0)
         for state, message in zip(states, messages, strict=True):
             method.receive(state, message, [Received(mean, 0)], no_mixing, eta)
-    return np.stack([state.params for state in states])
+    return np.stack([method.result(state) for state in states])
 
 
 def _check_form(rank: int, events: Events) -> None:

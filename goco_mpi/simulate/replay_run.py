@@ -25,6 +25,7 @@ from numpy.typing import NDArray
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import batch
 from goco_mpi.config.learning_rates import staged, step_schedule
+from goco_mpi.config.own_model_keys import OF_OBJECT
 from goco_mpi.config.reading import recorded_config
 from goco_mpi.config.schema import RunConfig, is_own_model, replace
 from goco_mpi.core.exact_solver import resume
@@ -187,7 +188,8 @@ def _own_problem(run: RunRecord, config: RunConfig, model: str | None) -> OwnPro
             f"{str(run.path)!r} has a model of your own, whose file a replay executes. If you trust that file, add "
             f"--model {shell_word(config.model.kind)}"
         )
-    problem = OwnProblem(replace(config, model=replace(config.model, kind=model)))
+    checksum = None if config.model.checksum == OF_OBJECT else config.model.checksum
+    problem = OwnProblem(replace(config, model=replace(config.model, kind=model, checksum=checksum)))
     if (before := identity_in(run.run)) is not None and (subject := difference(before, problem.identity)):
         raise RunError(f"{model!r} builds another model than in {str(run.path)!r}: {subject} differ. Restore its data.")
     return problem
@@ -205,7 +207,10 @@ class _Replays:
         schedule: Callable[[int], float],
     ) -> None:
         self._run, self._config, self._problem, self._schedule = run, config, problem, schedule
-        self._layout = layout = recorded_layout(run, config, len(tables))
+        layout = recorded_layout(run, config, len(tables))
+        self._layout = layout = problem.adapted(layout) if isinstance(problem, OwnProblem) else layout
+        if "mixing_scale" in layout.method.in_effect and "in_effect" not in run.run["result"]:
+            raise InputError(f"{str(run.path)!r} ran with a lower momentum. Replay it with its own version of goco.")
         self._locals = [problem.local_objective(layout, worker) for worker in range(len(tables))]
         self._contexts = layout.contexts(self._locals, problem.n_rows)
         self._events = [Events(table, len(layout.graph.neighbors(worker))) for worker, table in enumerate(tables)]

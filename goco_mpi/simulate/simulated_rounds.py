@@ -11,7 +11,7 @@ import numpy as np
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.compatibility import with_rates
 from goco_mpi.config.families import family_of
-from goco_mpi.config.layout import ExactGocoLayout, Layout, batch, ends_in_two_sums, gossip_tolerance, lay_out
+from goco_mpi.config.layout import ExactGocoLayout, batch, ends_in_two_sums, gossip_tolerance, lay_out
 from goco_mpi.config.learning_rates import needs_curvature, staged, step_schedule, synchronous_curvature
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.config.size_limits import check_ranks
@@ -36,11 +36,12 @@ from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.pieces.sums import Computation, in_one_piece
 from goco_mpi.protocol.attendance import LONG_GAP
 from goco_mpi.protocol.observed_rounds import has_diverged
+from goco_mpi.record import history_columns
 from goco_mpi.record.bias import of_script, with_bias
 from goco_mpi.record.convergence import judged
 from goco_mpi.record.memory import process_bytes
 from goco_mpi.record.outcome import Outcome
-from goco_mpi.simulate.checkpoint.continuation import Continuation, earlier_rows, plain_rows
+from goco_mpi.simulate.checkpoint.continuation import Continuation, plain_rows
 from goco_mpi.simulate.checkpoint.simulation_checkpoints import Checkpoints
 from goco_mpi.simulate.exact_goco_lockstep import ExactGocoLockstep
 from goco_mpi.simulate.lockstep import run_in_lockstep
@@ -84,7 +85,11 @@ class Simulation:
         check_ranks("--ranks", n_workers)
         self.layout = lay_out(with_rates(decide(config, is_study=True).config, has_time=False), n_workers)
         self.config = config = self.layout.config
-        self.problem = _own_problem(self.layout) if config.model.is_own else load_problem(config)
+        self.problem = OwnProblem(config) if config.model.is_own else load_problem(config)
+        if isinstance(self.problem, OwnProblem):
+            self.layout = self.problem.adapted(self.layout)
+            size = ModelSize.of(self.layout, len(self.problem.start), keeps_history=False)
+            size.check_memory(process_bytes(), n_workers)
         self.start = self.problem.start
         self._sent_bytes: list[int] = []  # in each round of a method whose messages have different sizes
         self.end_reason: str | None = None
@@ -134,16 +139,27 @@ class Simulation:
         """For each worker, the placement of only those shards that it holds."""
         return [Placement(self.layout.placement.held[:, row]) for row in self.layout.placement.held]
 
-    def evaluate(self, stacked_params: Array) -> dict[str, float | None]:
-        """Return loss, consensus distance and test score of parameters of shape (n_workers, n_params)."""
-        problem, mean = self.problem, stacked_params.mean(axis=0)
-        own = [problem.loss(x) for x in stacked_params] if self.config.record.rank_loss else []
-        return {
-            "loss": problem.loss(mean),
+    def evaluate(self, stacked_params: Array, is_sampled: bool = False) -> dict[str, float | None]:
+        """Return the columns of a history that measure parameters of shape (n_workers, n_params)."""
+        problem, record, mean = self.problem, self.config.record, stacked_params.mean(axis=0)
+        found = {
+            "loss": problem.loss(mean, is_sampled) if isinstance(problem, OwnProblem) else problem.loss(mean),
             "consensus_distance": metrics.consensus_distance(stacked_params),
-            "test_score": problem.score(mean),
-            **({"rank_loss": float(np.median(own))} if own else {}),
+            **history_columns.of_test_rows(*self._test_sums(mean)),
         }
+        if not (record.rank_loss or record.rank_scores):
+            return found
+        sums = np.zeros((len(stacked_params), 4))
+        for own, params in zip(sums, stacked_params, strict=True):
+            own[0] = problem.loss(params) if record.rank_loss else 0.0
+            own[1:] = self._test_sums(params) if record.rank_scores else 0.0
+        return found | history_columns.of_ranks(sums, record)
+
+    def _test_sums(self, params: Array) -> tuple[float, float, float]:
+        if isinstance(self.problem, OwnProblem):
+            return self.problem.test_sums(params)
+        score = self.problem.score(params)
+        return (0.0, 0.0, np.nan) if score is None else (score, 1.0, np.nan)
 
     def has_settled(self, round_: int, stacked_params: Array) -> bool:
         """Return whether gossip with a tolerance ends in this round. As on MPI, a missing worker delays the check."""
@@ -213,7 +229,7 @@ class Simulation:
     @functools.cached_property
     def _message_bytes(self) -> int:
         size = self.layout.message_size(self.layout.context(0, self.local_objectives[0]))
-        return (size + self.layout.header_size) * 8
+        return (size + self.layout.header_size) * self.layout.method.number_type().itemsize
 
     @property
     def contexts(self) -> list[WorkerContext]:
@@ -304,7 +320,7 @@ class Simulation:
     def _matrix_form(self) -> StackedMethod | None:
         """Return the matrix form of the method, ready for round 0; None if it has no such form."""
         options = self.config.method
-        if self.config.model.is_own:
+        if self.config.model.is_own or "momentum_of" in self.method.in_effect:
             return None
         if matrix_form(options.kind) is None or options.preconditioned or options.average or self.start.any():
             return None
@@ -314,16 +330,11 @@ class Simulation:
         if self.layout.takes_over and LONG_GAP * stragglers.completion_rates().min() < 1.0:
             return None  # the replicas take over from a very slow worker
         method = stacked_method(self.local_objectives, matrix, stragglers, options)
-        if options.rates == "stated":
+        is_calm = not stragglers.lossy and stragglers.completion_rates().min() == 1.0  # all observed rates stay 1
+        if options.rates == "stated" or is_calm:
             return method
         links = links_of(matrix, stragglers, options)
         return StackedAdaptiveWeights(method, links, str(options.rates), self._weigh, self.method.restarts)
-
-
-def _own_problem(layout: Layout) -> OwnProblem:
-    problem = OwnProblem(layout.config)
-    ModelSize.of(layout, len(problem.start), keeps_history=False).check_memory(process_bytes(), layout.n_workers)
-    return problem
 
 
 def simulate_experiment(
@@ -346,7 +357,7 @@ def simulate_experiment(
     simulation = Simulation(config, n_workers)
     checkpoints = checkpoints or Checkpoints()
     simulation.resume(saved := checkpoints.begin(simulation.problem))
-    history = earlier_rows(saved, config.record.rank_loss)
+    history = saved.get("history", [])
     last_round = checkpoints.continuation.round
     shard_gradients: int = saved.get("shard_gradients", 0)
     has_settled: bool = saved.get("has_settled", False)
@@ -355,12 +366,12 @@ def simulate_experiment(
         nonlocal shard_gradients
         shard_gradients += n_shard_gradients
 
-    def add_row(round_: int, stacked_params: Array) -> None:
+    def add_row(round_: int, stacked_params: Array, is_last: bool) -> None:
         history.append(
             {
                 "round": round_,
                 "wall_s": None,
-                **simulation.evaluate(stacked_params),
+                **simulation.evaluate(stacked_params, is_sampled=round_ > 0 and not is_last),
                 "bytes_sent": simulation.bytes_sent(round_) / n_workers,
                 "shard_gradients": shard_gradients / n_workers,
             }
@@ -379,13 +390,13 @@ def simulate_experiment(
         is_last = has_settled or simulation.end_reason is not None or round_ >= config.rounds
         checkpoints.offer(round_, lambda: content(stacked_params), is_last)
         if round_ % config.record.every == 0:
-            add_row(round_, stacked_params)
+            add_row(round_, stacked_params, is_last)
         return not has_settled
 
     with checkpoints.during_rounds():
         stacked_params = simulation.run(observe, count, checkpoints.continuation)
     if last_round % config.record.every:
-        add_row(last_round, stacked_params)
+        add_row(last_round, stacked_params, is_last=True)
     outcome = Outcome(
         history=history,
         ranks=[
@@ -399,6 +410,7 @@ def simulate_experiment(
         stopped_by=simulation.end_reason or ("tolerance" if has_settled else "rounds"),
         warning=simulation.warning,
         holders=simulation.layout.listed_holders(),
+        in_effect=simulation.layout.in_effect(),
         first_params=simulation.start if simulation.start.any() else None,
     )
     return simulation.judged(with_bias(simulation.layout, outcome, of_script(simulation.layout, last_round)))

@@ -19,7 +19,7 @@ from goco_mpi.protocol.attendance import counted, left_out
 from goco_mpi.protocol.counters import CumulativeCost
 from goco_mpi.record.bias import with_bias
 from goco_mpi.record.outcome import Outcome
-from goco_mpi.simulate.checkpoint.continuation import earlier_rows, plain_rows
+from goco_mpi.simulate.checkpoint.continuation import plain_rows
 from goco_mpi.simulate.checkpoint.simulation_checkpoints import Checkpoints
 from goco_mpi.simulate.simulated_rounds import Simulation
 from goco_mpi.simulate.timed import Network, Pacing
@@ -117,7 +117,7 @@ def simulate_in_time(
         cost = cost_model(config, simulation.problem.n_rows / n_workers)
     checkpoints = checkpoints or Checkpoints()
     simulation.resume(saved := checkpoints.begin(simulation.problem))
-    history, continuation = earlier_rows(saved, config.record.rank_loss), checkpoints.continuation
+    history, continuation = saved.get("history", []), checkpoints.continuation
     states = RankStates(saved, continuation, checkpoints.needs_last)
     has_settled: bool = saved.get("has_settled", False)
     reason = "rounds"
@@ -125,12 +125,14 @@ def simulate_in_time(
     set_up_s = 0.0 if sums is None else sums.seconds(stragglers, cost)
     set_up_bytes = 0 if sums is None else sums.bytes_sent // n_workers
 
-    def row(round_: int, now: float, stacked_params: Array, spent: CumulativeCost) -> dict[str, Any]:
+    def row(
+        round_: int, now: float, stacked_params: Array, spent: CumulativeCost, is_sampled: bool = False
+    ) -> dict[str, Any]:
         wall_s, params = (
             (set_up_s + now, stacked_params) if round_ else (now, np.tile(simulation.start, (len(stacked_params), 1)))
         )
         spent = spent._replace(bytes_sent=spent.bytes_sent + set_up_bytes * bool(round_))
-        return {"round": round_, "wall_s": wall_s, **simulation.evaluate(params), **spent._asdict()}
+        return {"round": round_, "wall_s": wall_s, **simulation.evaluate(params, is_sampled), **spent._asdict()}
 
     def observe(round_: int, now: float, stacked_params: Array, spent: CumulativeCost) -> bool:
         nonlocal reason, has_settled
@@ -139,7 +141,7 @@ def simulate_in_time(
             progress(round_)
         if round_ < config.rounds:  # the last row is added at the end
             if is_new:
-                history.append(row(round_, now, stacked_params, spent))
+                history.append(row(round_, now, stacked_params, spent, is_sampled=round_ > 0))
             if config.stop.target_loss is not None and history[-1]["loss"] <= config.stop.target_loss:
                 reason = "target_loss"
             elif config.stop.time_limit_s is not None and history[-1]["wall_s"] >= config.stop.time_limit_s:
@@ -192,6 +194,7 @@ def simulate_in_time(
         stopped_by=reason,
         warning=run.warning,
         holders=simulation.layout.listed_holders(),
+        in_effect=simulation.layout.in_effect(),
         set_up_s=set_up_s or None,
         left_out=left_out(range(n_workers), run.attendances),
         first_params=simulation.start if simulation.start.any() else None,

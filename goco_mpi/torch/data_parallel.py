@@ -2,21 +2,19 @@
 
 import contextlib
 import functools
-import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 import torch
 
-from goco_mpi.compute import threads
 from goco_mpi.errors import InputError, check_one_of
 from goco_mpi.mpi.membership import exit_hooks
-from goco_mpi.mpi.process import binding, launcher
 from goco_mpi.torch.best_model import BestModel
 from goco_mpi.torch.equal_state import copy_from_root, say
 from goco_mpi.torch.loop_hooks import untraced
 from goco_mpi.torch.parallel_steps import ParallelSteps
+from goco_mpi.torch.rank_threads import set_threads
 from goco_mpi.torch.sampler import Sampler, SamplerProgress, compare_samplers, notice_of_hosts
 from goco_mpi.torch.state_parts import StateParts
 from goco_mpi.torch.training_state import TrainingState
@@ -28,8 +26,6 @@ if TYPE_CHECKING:
 
 METHODS = MEAN, GOSSIP = "partial_mean", "goco"
 _unfinished: list[DataParallel] = []
-PARALLEL_SIZE = 1 << 17
-"""Length of a tensor for which PyTorch starts all its threads."""
 
 
 class DataParallel:
@@ -267,18 +263,3 @@ def _check_method(method: str, wait: bool, of_siblings: Sequence[str]) -> None:
             "method='goco' needs a single DataParallel. Pass it a ModuleList and all optimizers, or call finish() of "
             "the earlier one first."
         )
-
-
-def set_threads() -> None:
-    """Limit PyTorch to the threads of this rank, and free them if OpenMP binds them to too few or to shared cores.
-
-    If scikit-learn was imported first and has bound the process, PyTorch has taken that one place for the machine.
-    """
-    launcher.use_cores()
-    n_threads, n_present = threads.count(), torch.get_num_threads()
-    bound = binding.openmp_cores(torch._C.__file__) if launcher.openmp_binds() else frozenset()
-    is_confined = n_present <= len(bound) < n_threads
-    torch.set_num_threads(n_threads if is_confined else min(n_present, n_threads))
-    if bound and (bound != os.sched_getaffinity(0) or 2 * n_threads <= len(bound)):
-        torch.empty(PARALLEL_SIZE, device="cpu").fill_(1.0)
-        binding.free_openmp_threads()

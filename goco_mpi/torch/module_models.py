@@ -5,7 +5,7 @@ before each evaluation, so that they belong to the evaluated parameters, and are
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
 from typing import Any
 
@@ -20,8 +20,10 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.core.own_rows import Rows
 from goco_mpi.data.own_model.global_seeds import seed_globals
 from goco_mpi.errors import InputError
-from goco_mpi.torch.data_parallel import set_threads
-from goco_mpi.torch.labelled_rows import BLOCK, Batch, LabelledRows
+from goco_mpi.torch.labelled_rows import BLOCK, Batch, Collate, LabelledRows
+from goco_mpi.torch.rank_threads import set_threads
+from goco_mpi.torch.recipe import Recipe
+from goco_mpi.torch.target_shapes import axis_of_classes, chances, class_numbers, has_one_logit, like, mean_of_positions
 
 Measure = Callable[[Any, torch.Tensor], torch.Tensor]
 """(outputs, targets) -> one or more numbers for each row"""
@@ -38,15 +40,24 @@ class ModuleModel(ABC):
         train: Any,
         test: Any = None,
         *,
+        optimizer: Callable[..., torch.optim.Optimizer] | None = None,
+        schedule: Callable[..., Any] | None = None,
+        clip: float | None = None,
+        plain: bool = False,
         losses: Measure | None = None,
         scores: Measure | None = None,
         targets: Any = None,
+        columns: Mapping[str, Any] | None = None,
+        collate: Collate | None = None,
+        class_axis: int | None = None,
         weight_decay: float = 0.0,
         loss_rows: int | None = 4096,
     ) -> None:
         set_threads()
         self.module, self.loss_rows, self._weight_decay = module, loss_rows, weight_decay
-        self._train, self._test = LabelledRows("train", train), LabelledRows("test", () if test is None else test)
+        self.columns, self._class_axis = columns, class_axis
+        self._train = LabelledRows("train", train, collate)
+        self._test = LabelledRows("test", () if test is None else test, collate)
         if not len(self._train):
             raise InputError("train must have rows. Got none.")
         self._losses, self._scores = losses or self._usual_losses, scores or self._usual_scores
@@ -61,6 +72,11 @@ class ModuleModel(ABC):
         self._parameters = _trained_parameters(module, self._first_pass)
         self._ends = np.cumsum([one.numel() for one in self._parameters]).tolist()
         self.x0 = np.concatenate([one.detach().reshape(-1).double().numpy() for one in self._parameters])
+        self.goco_recipe = None if optimizer is None else Recipe(self._parameters, optimizer, schedule, clip, plain)
+        if optimizer is None and (schedule is not None or clip is not None):
+            raise InputError(
+                "schedule and clip need an optimizer. Got none. Add one, such as optimizer=torch.optim.SGD."
+            )
         self._set_training_mode()
         layers = list(module.modules())
         self._norms = [one for one in layers if isinstance(one, _NormBase) and one.training and one.track_running_stats]
@@ -90,8 +106,9 @@ class ModuleModel(ABC):
     def _one_target_per_row(self) -> NDArray[Any]:
         if (listed := self._train.listed_targets()) is not None:
             return listed
-        table = self._train.targets().detach().reshape(len(self._train), -1)
-        return np.asarray((table[:, 0] if table.shape[1] == 1 else self._sort_keys(table)).double().numpy())
+        tables = (block.detach().reshape(len(block), -1) for block in self._train.targets())
+        keys = [(table[:, 0] if table.shape[1] == 1 else self._sort_keys(table)).double() for table in tables]
+        return np.asarray(torch.cat(keys).numpy())
 
     @property
     def compared_arrays(self) -> list[NDArray[Any]]:
@@ -127,10 +144,14 @@ class ModuleModel(ABC):
         with torch.no_grad():
             self._outputs(self._train.batch(np.arange(min(2, len(self._train))))[0])
 
-    def _of_rows(self, measure: Measure, batch: Batch) -> torch.Tensor:
-        """Return the mean of a measure in each row."""
+    def _of_rows(self, batch: Batch, *measures: Measure) -> list[torch.Tensor]:
+        """Return the mean of each measure in each row."""
         inputs, targets = batch
-        found = measure(self._outputs(inputs), targets)
+        outputs = self._outputs(inputs)
+        return [self._row_means(measure(outputs, targets), targets) for measure in measures]
+
+    @staticmethod
+    def _row_means(found: Any, targets: torch.Tensor) -> torch.Tensor:
         if not isinstance(found, torch.Tensor) or found.shape[:1] != targets.shape[:1]:
             got = f"the shape {tuple(found.shape)}" if isinstance(found, torch.Tensor) else f"a {type(found).__name__}"
             raise InputError(
@@ -147,8 +168,9 @@ class ModuleModel(ABC):
         if not self.module.training:
             self._set_training_mode()
         with torch.enable_grad():
-            losses = self._of_rows(self._losses, self._train.batch(rows))
-        found = torch.autograd.grad(losses, self._parameters, torch.from_numpy(weights).to(losses), allow_unused=True)
+            (losses,) = self._of_rows(self._train.batch(rows), self._losses)
+            total = (losses * torch.from_numpy(weights).to(losses)).sum()  # grad_outputs would import SymPy
+        found = torch.autograd.grad(total, self._parameters, allow_unused=True)
         decay = self._weight_decay * float(weights.sum())
         for (parameter, part), gradient in zip(self._parts(out), found, strict=True):
             gradient = torch.zeros_like(parameter) if gradient is None else gradient.to_dense()
@@ -186,20 +208,24 @@ class ModuleModel(ABC):
         for layer, momentum in zip(self._norms, momenta, strict=True):
             layer.momentum = momentum
 
-    def _evaluated(self, x: Array, measure: Measure, dataset: LabelledRows, rows: Rows) -> Array:
+    def _evaluated(self, x: Array, dataset: LabelledRows, rows: Rows, *measures: Measure) -> Array:
+        """Return each measure of each row, shape (n_measures, n_rows)."""
         self.at(x)
         with torch.no_grad():
-            return np.concatenate([self._of_rows(measure, batch).double().numpy() for batch in dataset.blocks(rows)])
+            blocks = [self._of_rows(batch, *measures) for batch in dataset.blocks(rows)]
+        return np.hstack([[one.double().numpy() for one in block] for block in blocks])
 
     def loss(self, x: Array, rows: Rows, weights: Array) -> float:
         """See `OwnModel`."""
-        total = float(weights @ self._evaluated(x, self._losses, self._train, rows))
+        total = float(weights @ self._evaluated(x, self._train, rows, self._losses)[0])
         return total + 0.5 * self._weight_decay * float(weights.sum() * (x @ x)) if self._weight_decay else total
 
-    def score(self, x: Array, part: slice) -> tuple[float, float]:
-        """See `OwnModel`."""
-        rows = np.arange(len(self._test))[part]
-        return float(self._evaluated(x, self._scores, self._test, rows).sum()) if rows.size else 0.0, len(rows)
+    def score(self, x: Array, part: slice) -> tuple[float, float, float]:
+        """See `OwnModel`. The test loss has no weight decay."""
+        if not (rows := np.arange(len(self._test))[part]).size:
+            return 0.0, 0, 0.0
+        scores, losses = self._evaluated(x, self._test, rows, self._scores, self._losses).sum(axis=1).tolist()
+        return scores, len(rows), losses
 
     def state(self, x: Array) -> dict[str, NDArray[Any]]:
         """Return the ``state_dict`` for these parameters as arrays. numpy has no bfloat16."""
@@ -220,10 +246,26 @@ class Classifier(ModuleModel):
         evaluation mode stays in it, and so does BatchNorm if only a part of the module has that mode.
     train, test : torch.utils.data.Dataset
         Each item is one or more inputs, and then the target. Without ``test`` there is no score.
+    optimizer : callable (parameters) -> torch.optim.Optimizer, optional
+        It takes the steps of ``goco``, ``dgd`` and ``allreduce``, in the precision of the module. A
+        ``method.learning_rate`` replaces its largest rate. Default: the steps of the method, in float64.
+    schedule : callable (optimizer) or (optimizer, rounds) -> LRScheduler, optional
+        It advances with each round.
+    clip : float, optional
+        The largest norm of the gradient in a step.
+    plain : bool
+        By default, gossip lengthens Adam's steps by a measured gain, and averages its second moment unless the shards
+        are ``iid``. True leaves out both.
     losses, scores : callable (outputs, targets) -> tensor, optional
         They replace the default ones. The first axis of the result has the rows, and further axes are averaged.
     targets : array of shape (n_rows,), optional
         The labels for ``data.partition``. Default: ``train.targets``, or else those of all its items.
+    columns : mapping of str to array of shape (n_rows,), optional
+        Values of the training rows for ``data.partition = "column:NAME"``, such as their speakers.
+    collate : callable (list of items) -> (inputs..., targets), optional
+        It makes a batch, such as one of padded sequences. A target of -100 marks padding, which does not count.
+    class_axis : int, optional
+        The axis of the classes in outputs for several positions per row. Default: the one that the targets lack.
     weight_decay : float
         Half of it times the sum of the squared parameters is added to the loss, as in `torch.optim.SGD`.
     loss_rows : int or None
@@ -237,21 +279,32 @@ class Classifier(ModuleModel):
 
     score_name = "accuracy"
 
+    def _aligned(self, outputs: Any, targets: torch.Tensor) -> tuple[Any, torch.Tensor]:
+        """Return both with the classes on their second axis. The first batch decides where these are."""
+        if not isinstance(outputs, torch.Tensor) or outputs.ndim <= 2:
+            return outputs, targets
+        axis = self._class_axis = self._class_axis or axis_of_classes(outputs, targets)
+        return outputs.movedim(axis, 1), targets.movedim(axis, 1) if targets.shape == outputs.shape else targets
+
     def _usual_losses(self, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
-        if _has_one_logit(outputs):
+        outputs, targets = self._aligned(outputs, targets)
+        if has_one_logit(outputs):
             if ((targets < 0) | (targets > 1)).any():
                 raise InputError("A module with one output needs targets from 0 to 1. Give it one for each class.")
-            return functional.binary_cross_entropy_with_logits(outputs, _like(outputs, targets), reduction="none")
-        labels = _chances(outputs, targets) if targets.shape == outputs.shape else _labels(outputs, targets)
-        return functional.cross_entropy(outputs, labels, reduction="none")
+            return functional.binary_cross_entropy_with_logits(outputs, like(outputs, targets), reduction="none")
+        if targets.shape == outputs.shape:
+            return functional.cross_entropy(outputs, chances(outputs, targets), reduction="none")
+        labels = class_numbers(outputs, targets)
+        return mean_of_positions(functional.cross_entropy(outputs, labels, reduction="none"), labels)
 
     def _usual_scores(self, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
-        if _has_one_logit(outputs):
-            highest, is_right = outputs, (outputs > 0.0) == (_like(outputs, targets) > 0.5)
-        else:
-            labels = targets.argmax(dim=1) if targets.shape == outputs.shape else _labels(outputs, targets)
-            highest, is_right = outputs.amax(dim=1), outputs.argmax(dim=1) == labels
-        return torch.where(highest.isnan(), torch.nan, is_right.float())
+        outputs, targets = self._aligned(outputs, targets)
+        if has_one_logit(outputs):
+            is_right = (outputs > 0.0) == (like(outputs, targets) > 0.5)
+            return torch.where(outputs.isnan(), torch.nan, is_right.float())
+        labels = targets.argmax(dim=1) if targets.shape == outputs.shape else class_numbers(outputs, targets)
+        scores = torch.where(outputs.amax(dim=1).isnan(), torch.nan, (outputs.argmax(dim=1) == labels).float())
+        return mean_of_positions(scores, labels)
 
     def _sort_keys(self, targets: torch.Tensor) -> torch.Tensor:
         return targets.argmax(dim=1) if targets.is_floating_point() else targets[:, 0]
@@ -266,14 +319,14 @@ class Regressor(ModuleModel):
     score_name = "R2"
 
     def _usual_losses(self, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
-        return (outputs - _like(outputs, targets)) ** 2
+        return (outputs - like(outputs, targets)) ** 2
 
     def _usual_scores(self, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
         return 1.0 - self._usual_losses(outputs, targets).double() / self._test_variance
 
     @cached_property
     def _test_variance(self) -> float:
-        variance = float(self._test.targets().double().var(dim=0, correction=0).mean())
+        variance = float(torch.cat(list(self._test.targets())).double().var(dim=0, correction=0).mean())
         if not variance > 0.0:
             raise InputError("R2 needs finite test targets that are not all equal. Give other rows, or own scores.")
         return variance
@@ -311,51 +364,3 @@ def _layers_left_in_eval(module: torch.nn.Module) -> list[torch.nn.Module]:
 
 def _is_float(value: object) -> bool:
     return isinstance(value, torch.Tensor) and value.is_floating_point()
-
-
-def _has_one_logit(outputs: Any) -> bool:
-    if not isinstance(outputs, torch.Tensor):
-        raise InputError(
-            f"The module must return a tensor, or needs own losses and scores. Got a {type(outputs).__name__}."
-        )
-    return bool(outputs.ndim == 1 or outputs.shape[1] == 1)
-
-
-def _like(outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
-    """Return the targets in the shape of the outputs. Broadcasting would compare each row with all others."""
-    if outputs.squeeze().shape != targets.squeeze().shape:
-        raise _shape_error(outputs, targets)
-    return targets.reshape(outputs.shape).to(outputs.dtype)
-
-
-def _chances(outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
-    """Return targets that have the probability of each class."""
-    if ((targets.float().sum(dim=1) - 1.0).abs() > 0.01).any():
-        raise InputError(
-            "Targets with a number for each class must add up to 1. For several labels per row, give own losses and "
-            "scores, such as losses=torch.nn.BCEWithLogitsLoss(reduction='none')."
-        )
-    return targets.to(outputs.dtype)
-
-
-def _labels(outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
-    """Return the targets as class numbers, for outputs that have the classes on their second axis."""
-    if targets.ndim == outputs.ndim:
-        targets = targets.squeeze(1)
-    if targets.shape != outputs.shape[:1] + outputs.shape[2:]:
-        raise _shape_error(outputs, targets)
-    labels = targets.long()
-    if (is_wrong := (labels != targets) | (labels < 0) | (labels >= outputs.shape[1])).any():
-        raise InputError(
-            f"The targets of a Classifier with {outputs.shape[1]} outputs must be whole numbers from 0 to "
-            f"{outputs.shape[1] - 1}. Got {targets[is_wrong][0].item():g}. For numbers, use Regressor. For other "
-            "labels, give own losses and scores."
-        )
-    return labels
-
-
-def _shape_error(outputs: torch.Tensor, targets: torch.Tensor) -> InputError:
-    return InputError(
-        f"The outputs of the module must fit the targets. Got the shapes {tuple(outputs.shape)} and "
-        f"{tuple(targets.shape)}."
-    )

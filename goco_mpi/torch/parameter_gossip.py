@@ -77,7 +77,7 @@ class ParameterGossip(Method[State]):
         sample, _, *sent = self._parts(own)
         weights, others, their_moments = [], [], []
         for weight, one in zip(mixing.weights.tolist(), inbox, strict=True):
-            if weight and one.value is not None:
+            if weight and one.value is not None and one.age <= mixing.max_age:
                 other_sample, moments, *parts = self._parts(one.value)
                 weights.append(weight)
                 others.append(parts)
@@ -94,12 +94,15 @@ class ParameterGossip(Method[State]):
     def _parts(self, message: Array) -> list[torch.Tensor]:
         """Return views of the parts of a message. The transport uses its buffers again."""
         if (address := message.ctypes.data) not in self._views:
-            raw = torch.from_numpy(message).view(torch.uint8)
-            self._views[address] = [
-                raw[start : start + math.prod(shape) * kind.itemsize].view(kind).view(shape)
-                for start, kind, shape in zip(self._starts, self._types, self._shapes, strict=True)
-            ]
+            self._views[address] = self._new_views(message)
         return self._views[address]
+
+    def _new_views(self, message: Array) -> list[torch.Tensor]:
+        raw = torch.from_numpy(message).view(torch.uint8)
+        return [
+            raw[start : start + math.prod(shape) * kind.itemsize].view(kind).view(shape)
+            for start, kind, shape in zip(self._starts, self._types, self._shapes, strict=True)
+        ]
 
 
 def _mix(own: torch.Tensor, sent: torch.Tensor, others: Sequence[torch.Tensor], weights: Sequence[float]) -> None:

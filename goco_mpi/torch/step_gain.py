@@ -63,6 +63,15 @@ class StepGain:
         found = float((own.double() * other / usual).sum() / (squares / usual).sum())
         self._correlation += NEW_WEIGHT * (found - self._correlation)
 
+    def state_dict(self) -> dict[str, Any]:
+        """Return the estimates, as numbers and arrays."""
+        return {"correlation": self._correlation, "squares": None if self._squares is None else self._squares.numpy()}
+
+    def load_state_dict(self, state: dict[str, Any]) -> None:
+        """Go on with what `state_dict` returned."""
+        self._correlation = state["correlation"]
+        self._squares = None if state["squares"] is None else torch.from_numpy(state["squares"])
+
     @property
     def factor(self) -> float:
         """The gain; 1 before the first comparison."""

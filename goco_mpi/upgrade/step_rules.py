@@ -9,7 +9,7 @@ from goco_mpi.upgrade.experiments import is_of_earlier_release
 STEP_RULES = {"table_tiles": True, "long_table_tiles": True, "solver": 6, "stated_rates": 5}
 """Recorded with each run. ``solver`` rises when the solver takes other steps or rounds differently, and
 ``stated_rates`` when late ranks are treated differently. The first two say how the sums over tables are rounded."""
-STORED_CLASSES = 2
+STORED_CLASSES = 3
 """Raise it if a class that checkpoints store moves or changes between two releases."""
 
 

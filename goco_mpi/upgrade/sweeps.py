@@ -67,6 +67,8 @@ def member_tables(given: Mapping[str, Any], rules: Rules, method_keys: Container
     found = without_search({"edition": rules.edition, **given})
     if "preconditioned" in method_keys:  # gossip was plain by default, and had fewer rounds
         found = {"rounds": 200, **found, "method": {"preconditioned": False, **found.get("method", {})}}
+    if found.get("method", {}).get("kind") == "choco":  # it had no momentum, and left out that of the base
+        found["method"].pop("momentum", None)
     if ".py:" in str(found.get("model", {}).get("kind")) and not _had_short_max_age(found):
         found["decided"] = ["method.max_age"]
     if isinstance(data := found.setdefault("data", {}), dict):

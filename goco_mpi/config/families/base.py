@@ -100,7 +100,7 @@ class Family:
 
     def needs_curvature(self, config: RunConfig) -> bool:
         """Return whether the learning rate follows from the curvature at the start. A preconditioner has its own."""
-        return config.method.learning_rate is None and not config.method.preconditioned
+        return config.method.learning_rate is None and not (config.method.preconditioned or config.model.is_own)
 
     def finds_intercept(self, config: RunConfig) -> bool:
         """Return whether the method itself begins at the best intercept."""

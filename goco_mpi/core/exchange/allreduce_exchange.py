@@ -28,13 +28,20 @@ class AllreduceExchange(VectorExchange):
     message_size : int
     start : callable (ndarray, ndarray) -> None
         Starts a reduction: the second array becomes the sum of the first one over all ranks.
+    number_type : type
     """
 
-    def __init__(self, n_ranks: int, message_size: int, start: Callable[[Array, Array], None]) -> None:
+    def __init__(
+        self,
+        n_ranks: int,
+        message_size: int,
+        start: Callable[[Array, Array], None],
+        number_type: type[Any] = np.float64,
+    ) -> None:
         self._n_ranks = n_ranks
         self._start = start
-        self._own = np.zeros(message_size + N_STATUS_NUMBERS)
-        self._sum = np.zeros(message_size + N_STATUS_NUMBERS)
+        self._own = np.zeros(message_size + N_STATUS_NUMBERS, number_type)
+        self._sum = np.zeros_like(self._own)
         self._own[LOSS] = self._sum[LOSS] = math.nan
         self._reducing = False
         self._counts = ExchangeCounts()

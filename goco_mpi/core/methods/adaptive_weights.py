@@ -23,7 +23,7 @@ from numpy.typing import NDArray
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core import completion_rates, encoding
 from goco_mpi.core.latest_values import LatestValues
-from goco_mpi.core.methods.base import Encoding, Gradient, Method, State, WorkerContext, Wrapper
+from goco_mpi.core.methods.base import Encoding, Gradient, Method, State, WorkerContext, Wrapper, unwrapped
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.silence import Silence
 from goco_mpi.core.step_limit import StepLimit
@@ -85,7 +85,7 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         news_rounds: int = 0,
         silence: Silence | None = None,
     ) -> None:
-        if type(inner).needs_gradient is not Method.needs_gradient:
+        if getattr(type(unwrapped(inner)), "needs_gradient", None) is not Method.needs_gradient:
             raise InputError(
                 f"method.rates = '{kind}' counts how often gradients are late, and needs a method that uses one in "
                 f"every round. Got {type(inner).__name__}, which decides in needs_gradient. Use method.rates = "

@@ -126,7 +126,7 @@ class DescentWithMomentum(Allreduce[StepState]):
     """Also repeats a part of the last step."""
 
     def __init__(self, beta: float) -> None:
-        self.beta = beta
+        self.beta, self.in_effect = beta, {"momentum": beta}
 
     def start(self, params: Array, context: WorkerContext) -> StepState:
         """Return a state without a step."""

@@ -35,7 +35,7 @@ class Averaged(Wrapper[AveragedState]):
     @override
     def start(self, params: Array, context: WorkerContext) -> AveragedState:
         inner = self._inner.start(params, context)
-        return AveragedState(inner.params, inner, inner.params.copy())
+        return AveragedState(inner.params, inner, inner.params.astype(float))
 
     @override
     def resumed(self, state: AveragedState, context: WorkerContext) -> AveragedState:

@@ -2,8 +2,9 @@
 
 import functools
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from types import MappingProxyType
 from typing import Any, ClassVar, Literal, override
 
 import numpy as np
@@ -150,6 +151,10 @@ class Algorithm(ABC):
     restarts : bool
         Whether the others have to restart the method in `lose` when a worker fails. They then use messages only from
         workers that have restarted as often.
+    number_type : type
+        Of the numbers in a message of an allreduce.
+    in_effect : mapping
+        Settings that its options do not show, for the record.
     """
 
     options: ClassVar[type[MethodOptions]] = GossipOptions
@@ -165,6 +170,8 @@ class Algorithm(ABC):
     in_step: bool = False
     survives: bool = True
     restarts: bool = False
+    number_type: type[np.floating[Any]] = np.float64
+    in_effect: Mapping[str, Any] = MappingProxyType({})
 
     def message_size(self, n_params: int) -> int:
         """Return the numbers in a message. By default it is one vector."""
@@ -261,6 +268,7 @@ class Wrapper[S: State](Method[S]):
         self._inner = inner
         self.sensitive, self.in_step = inner.sensitive, inner.in_step
         self.survives, self.restarts = inner.survives, inner.restarts
+        self.in_effect = inner.in_effect
 
     def _inner_state(self, state: S) -> Any:
         return state

@@ -17,7 +17,7 @@ communication" (CHOCO-SGD), ICML 2019, arXiv 1902.00340.
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 import numpy as np
@@ -27,6 +27,7 @@ from goco_mpi.core import mixing_matrix
 from goco_mpi.core.compression import KINDS, Codec, Compression, Copy
 from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import DeadlineOptions, MixingMatrix
+from goco_mpi.core.methods.own_momentum import OwnMomentum
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.table import FRACTION, Number, Rounds, one_of, only_with, unit
 from goco_mpi.core.topology import Topology
@@ -44,6 +45,8 @@ class ChocoOptions(DeadlineOptions, frozen=True):
     """Bits of each parameter in a message."""
     consensus_step: Annotated[Number, FRACTION] | None = None
     """gamma: how far a rank moves towards its neighbours. Default: by the compression and the graph."""
+    momentum: Annotated[Number, msgspec.Meta(ge=0.0, lt=1.0)] = 0.0
+    """Part of a rank's last step along its gradients that the next one repeats."""
     max_age: Annotated[Rounds, msgspec.Meta(ge=0, le=2**31)] = 30
     """Rounds after which a neighbour's parameters are no longer used."""
     mixing_matrix: MixingMatrix = "metropolis"
@@ -85,10 +88,11 @@ class Choco(Method[ChocoState]):
         self._norm = norm
 
     @classmethod
-    def from_options(cls, options: ChocoOptions, topology: Topology, seed: int) -> Choco:
+    def from_options(cls, options: ChocoOptions, topology: Topology, seed: int) -> Method[Any]:
         """Return the method with these options."""
         norm = mixing_matrix.laplacian_norm(mixing_matrix.build(options.mixing_matrix, topology))
-        return cls(compression_of(options, seed), norm)
+        method = cls(compression_of(options, seed), norm)
+        return OwnMomentum(method, options.momentum) if options.momentum else method
 
     def message_size(self, n_params: int) -> int:
         """Return the length of a compressed message."""

@@ -21,6 +21,7 @@ worker with a late gradient still gossips.
 ``momentum`` is our addition (`GocoWithMomentum`). A step with a gradient then adds min(beta, t / (t + 3)) m_i to v_i,
 unless the worker has skipped rounds. m_i is the change of x_i in the round before, times 1 minus the w_ij of the older
 messages that were mixed in that round. Without this factor, late messages make the parameters oscillate and grow.
+On some graphs the w_ij shrink for the same reason (`mixing_scale`). A schedule has ``own_momentum.py`` instead.
 
 Three options wrap the method, so that an experiment with only its name runs
 ``Preconditioned(Averaged(RecentParams(AdaptiveWeights(Goco))))``. With ``rates`` the a_ik follow observed completion
@@ -44,6 +45,7 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.core import mixing_matrix
 from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import GossipOptions, MethodOptions, Rates, Weights, common_option
+from goco_mpi.core.methods.own_momentum import OwnMomentum
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.step_size import ramped_momentum
 from goco_mpi.core.table import Number
@@ -53,7 +55,7 @@ if TYPE_CHECKING:
     import scipy.sparse as sp
 
 MAX_OSCILLATION = 0.9
-"""Limit of (1 + 2 beta) s in `stable_momentum`, with a margin below 1."""
+"""Limit of (1 + 2 beta) s in `mixing_scale`, with a margin below 1."""
 
 
 class Descent(Method[State]):
@@ -112,25 +114,28 @@ class Goco(Descent):
 
     @classmethod
     def from_options(cls, options: Any, topology: Topology, seed: int) -> Method[Any]:
-        """Return the method, or `GocoWithMomentum` if the options ask for it."""
+        """Return the method, with momentum if the options ask for it."""
         if not (beta := momentum_of(options)):
             return cls()
-        return GocoWithMomentum(stable_momentum(beta, mixing_matrix.build(options.mixing_matrix, topology)))
+        if topology.changing is not None:
+            return OwnMomentum(cls(), beta)
+        return GocoWithMomentum(beta, mixing_scale(beta, mixing_matrix.build(options.mixing_matrix, topology)))
 
 
-def stable_momentum(beta: float, matrix: sp.csr_array) -> float:
-    """Return the momentum, lowered as far as a mixing matrix needs it.
+def mixing_scale(beta: float, matrix: sp.csr_array) -> float:
+    """Return the largest factor on the weights of the neighbours with which a momentum is stable; at most 1.
 
-    With an eigenvalue -s of the matrix, the workers oscillate against each other unless (1 + 2 beta) s < 1.
+    With an eigenvalue -s of the matrix, the workers oscillate against each other unless (1 + 2 beta) s < 1. The factor
+    has three digits, so that all ranks find the same one.
 
     Examples
     --------
     >>> from goco_mpi.core.topology import build
-    >>> [round(stable_momentum(0.7, mixing_matrix.metropolis(build(kind, 16))), 2) for kind in ("ring", "torus")]
-    [0.7, 0.25]
+    >>> [mixing_scale(0.7, mixing_matrix.metropolis(build(kind, 16))) for kind in ("ring", "torus")]
+    [1.0, 0.859]
     """
-    s = mixing_matrix.laplacian_norm(matrix) - 1.0
-    return beta if (1.0 + 2.0 * beta) * s <= MAX_OSCILLATION else max((MAX_OSCILLATION / s - 1.0) / 2.0, 0.0)
+    allowed, norm = 1.0 + MAX_OSCILLATION / (1.0 + 2.0 * beta), mixing_matrix.laplacian_norm(matrix)
+    return 1.0 if norm <= allowed else round(allowed / norm, 3)
 
 
 @dataclass
@@ -145,8 +150,9 @@ class MoveState(State):
 class GocoWithMomentum(Method[MoveState]):
     """GOCO whose steps repeat a part of the last move; see the module."""
 
-    def __init__(self, beta: float) -> None:
-        self.beta = beta
+    def __init__(self, beta: float, scale: float = 1.0) -> None:
+        self.beta, self._scale = beta, scale
+        self.in_effect = {"momentum": beta} if scale == 1.0 else {"momentum": beta, "mixing_scale": scale}
 
     def start(self, params: Array, context: WorkerContext) -> MoveState:
         """Return a state without a move."""
@@ -164,6 +170,8 @@ class GocoWithMomentum(Method[MoveState]):
     ) -> None:
         """Average with the neighbours, and keep the move of this round."""
         np.copyto(state.move, state.params)
+        if self._scale < 1.0:
+            mixing = Mixing(self._scale * mixing.weights, mixing.max_age)
         used = mixing.mix(own, inbox, state.params)
         older = sum(w for w, one, is_used in zip(mixing.weights, inbox, used, strict=True) if is_used and one.age > 0)
         np.subtract(state.params, state.move, out=state.move)

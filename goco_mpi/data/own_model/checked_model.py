@@ -3,6 +3,7 @@
 import math
 import reprlib
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
 from typing import Any
 
 import numpy as np
@@ -13,6 +14,7 @@ from goco_mpi.core.own_rows import Rows
 from goco_mpi.data.own_model.model_file import ModelFile
 
 GRADIENT, LOSS, SCORE = "gradient(x, rows, weights, out, seed)", "loss(x, rows, weights)", "score(x, part)"
+NO_SCORE = 0.0, 0.0, math.nan
 MAX_GROWTH = 1e3
 """Growth of the largest parameter from which a gradient that is not finite counts as a divergence of the run."""
 N_TRIED_ROWS = 16
@@ -36,6 +38,8 @@ class CheckedModel:
         Whether the gradient of a row depends on the others in its batch.
     loss_rows : int
         The number of rows in the recorded loss.
+    recipe : Recipe or None
+        The optimizer of a PyTorch module (`goco_mpi.torch.recipe`).
     compared_arrays : list of ndarray
         The data that ranks and jobs compare. Default: the attributes of the model that are arrays over all rows.
     """
@@ -55,6 +59,7 @@ class CheckedModel:
             arrays = [one for one in getattr(model, "__dict__", {}).values() if isinstance(one, np.ndarray)]
             of_rows = [one for one in arrays if one.shape[:1] == self.targets.shape]
             self.compared_arrays = list(map(np.asarray, getattr(model, "compared_arrays", of_rows)))
+        self.recipe = getattr(model, "goco_recipe", None)
         self.mixes_rows = bool(getattr(model, "mixes_rows", False))
         self.score_name = str(getattr(model, "score_name", "score"))
         loss_rows = getattr(model, "loss_rows", None)
@@ -92,8 +97,7 @@ class CheckedModel:
         if not math.isfinite(loss := self.loss(self.x0.copy(), rows, weights)):
             raise self._file.fault(f"{LOSS} of the model must be finite at x0. Got {loss}.", self._model.loss)
         self._check_weights(rows, weights)
-        total, _ = self.score(self.x0.copy(), test) or (0.0, 0.0)
-        if math.isnan(total):
+        if math.isnan(self.score(self.x0.copy(), test)[0]):
             raise self._file.fault(f"{SCORE} of the model is NaN at x0. Check the test rows.", self._model.score)
         self.state(self.x0.copy())
 
@@ -171,19 +175,36 @@ class CheckedModel:
             text = f"{LOSS} of the model must return one number: the weighted sum. Got {reprlib.repr(returned)}."
             raise self._file.fault(text, self._model.loss) from None
 
-    def score(self, x: Array, part: slice) -> tuple[float, float] | None:
-        """See `OwnModel`."""
+    def score(self, x: Array, part: slice) -> tuple[float, float, float]:
+        """See `OwnModel`. A model without a score has no test rows, and one without test losses gives NaN."""
         if (score := getattr(self._model, "score", None)) is None:
-            return None
+            return NO_SCORE
         with self._file.guard(SCORE, score):
             if (returned := score(x, part)) is None:
-                return None
+                return NO_SCORE
         try:
-            total, count = map(float, returned)
+            total, count, losses = map(float, (*returned, math.nan)[: max(len(returned), 3)])
         except TypeError, ValueError, RuntimeError:
             text = f"{SCORE} of the model must return the sum of the scores and the number of rows."
             raise self._file.fault(f"{text} Got {reprlib.repr(returned)}.", score) from None
-        return total, count
+        return total, count, losses
+
+    def column(self, name: str) -> NDArray[Any]:
+        """Return the entry of the member ``columns`` by which ``data.partition`` divides the rows."""
+        with self._file.guard("columns"):
+            columns = dict(getattr(self._model, "columns", None) or {})
+            values = np.asarray(columns.get(name, ()))
+        if values.shape != self.targets.shape:
+            got = f"the shape {values.shape}" if name in columns else f"the columns {list(columns)}"
+            raise self._file.fault(
+                f"data.partition = 'column:{name}' needs a model with columns={{{name!r}: values}}, which has one "
+                f"value for each of the {len(self.targets)} training rows. Got {got}."
+            )
+        return values
+
+    def guarded(self, call: str) -> AbstractContextManager[None]:
+        """Return a context in which an error of the user's code becomes one line."""
+        return self._file.guard(call)
 
     def state(self, x: Array) -> dict[str, NDArray[Any]] | None:
         """Return the named arrays that the model stores for these parameters, if it has any."""

@@ -5,21 +5,23 @@ Only the worker processes of that model run such a file elsewhere, in ``for_work
 
 import contextlib
 import importlib.machinery
+import inspect
 import linecache
 import os
 import sys
 import sysconfig
 import traceback
 import types
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any, ClassVar, cast
 
 from goco_mpi import forks  # noqa: F401, it guards the calls of the model
-from goco_mpi.config.own_model_keys import sources_of
+from goco_mpi.config.own_model_keys import FILE_OF_OBJECT, sources_of
 from goco_mpi.config.schema import ModelConfig
 from goco_mpi.data.own_model.global_seeds import seed_globals
 from goco_mpi.errors import GocoError, InputError
+from goco_mpi.record.result import Result
 
 MODULE = "goco_model"
 """The ``__name__`` of the file, which therefore skips its part for ``__main__``. Unlike the stem of the file, it
@@ -27,6 +29,28 @@ hides no other module, and pickles stay valid if the file is renamed."""
 _FOR_WORKERS = str(Path(__file__).with_name("for_workers"))
 _LIBRARY_PLACES = "<", f"{sysconfig.get_path('stdlib')}{os.sep}", f"{Path(__file__).parents[2]}{os.sep}"
 _LIBRARY_FOLDERS = {"site-packages", "dist-packages"}
+
+
+_given: list[object] = []
+
+
+@contextlib.contextmanager
+def given_model(model: object) -> Iterator[Callable[[Result], Result]]:
+    """Let the experiments in a block use a model that a program has passed as an object, or as a function.
+
+    It yields a function that gives the module of such an object the parameters of a result.
+    """
+
+    def keep(result: Result) -> Result:
+        if hasattr(model, "goco_recipe"):
+            cast("Any", model).at(result.x)
+        return result
+
+    _given.append(model)
+    try:
+        yield keep
+    finally:
+        _given.pop()
 
 
 class ModelFile:
@@ -50,6 +74,19 @@ class ModelFile:
         """
         if ModelFile._is_running:
             raise InputError("The file of a model must not start its run. Put that below if __name__ == '__main__':.")
+        if str(self._path) != FILE_OF_OBJECT:
+            self._build = self._function_of_file()
+        elif not _given:
+            raise InputError("This experiment got its model as an object. Set model.kind = 'FILE.py:FUNCTION' instead.")
+        elif isinstance(model := _given[-1], type) or inspect.isroutine(model):
+            self._build = model
+        else:
+            return model
+        with self.guard(f"{self._name}({', '.join(['seed', *self._keys.arguments])})"):
+            seed_globals(seed)
+            return self._build(seed, **self._keys.arguments)
+
+    def _function_of_file(self) -> Any:
         self._prepare_imports()
         module = sys.modules[MODULE] = types.ModuleType(MODULE)
         module.__file__ = str(self._path.absolute())
@@ -59,12 +96,9 @@ class ModelFile:
                 exec(compile(self._path.read_bytes(), module.__file__, "exec", dont_inherit=True), vars(module))
         finally:
             ModelFile._is_running = False
-        self._build = getattr(module, self._name, None)
-        if not callable(self._build):
+        if not callable(function := getattr(module, self._name, None)):
             raise InputError(f"model.kind must name a function of {str(self._path)!r}. Got {self._name!r}.")
-        with self.guard(f"{self._name}({', '.join(['seed', *self._keys.arguments])})"):
-            seed_globals(seed)
-            return self._build(seed, **self._keys.arguments)
+        return function
 
     def _prepare_imports(self) -> None:
         """Let the file import those beside it, and workers the file. Forget the modules of an earlier model."""
@@ -117,7 +151,7 @@ class ModelFile:
         for code in (getattr(one, "__code__", None) for one in (function, self._build)):
             if code is not None and self._is_of_user(code.co_filename):
                 return _place(code.co_filename, code.co_firstlineno)
-        return f" See {str(self._path)!r}."
+        return "" if str(self._path) == FILE_OF_OBJECT else f" See {str(self._path)!r}."
 
     def _is_of_user(self, file: str) -> bool:
         is_library = file.startswith(_LIBRARY_PLACES) or not _LIBRARY_FOLDERS.isdisjoint(Path(file).parts)

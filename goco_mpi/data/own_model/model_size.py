@@ -35,7 +35,7 @@ class ModelSize:
     @classmethod
     def of(cls, layout: Layout, n_params: int, keeps_history: bool = True) -> ModelSize:
         """Return the needs of a model with so many parameters. A simulation keeps no parameters for its history."""
-        config, message = layout.config, 8 * layout.method.message_size(n_params)
+        config, message = layout.config, layout.method.number_type().itemsize * layout.method.message_size(n_params)
         n_neighbors, n_sent = layout.messages_of_rank()
         n_vectors = OWN_VECTORS
         if keeps_history:
@@ -59,6 +59,5 @@ class ModelSize:
             return None
         return (
             f"A rank sends {self.bytes_per_round / MB:.0f} MB per round for {self.n_params} parameters, which may take "
-            "longer than a gradient. Use fewer neighbours, as with topology.kind = 'ring', or train so large a model "
-            "with goco_mpi.torch.DataParallel."
+            "longer than a gradient. Use fewer neighbours, as with topology.kind = 'one_peer'."
         )

@@ -106,6 +106,8 @@ class RunFacts:
         Whether ``model.search`` chose the penalty.
     has_own_model : bool
         Whether the model is one of the user, for which there is no optimum, plan or exact solver.
+    has_momentum, has_optimizer : bool
+        Whether the steps have a momentum or are those of a PyTorch optimizer, and whether they are the latter.
     """
 
     engine: Engine
@@ -144,6 +146,8 @@ class RunFacts:
     stopped_by: str = "rounds"
     searches: bool = False
     has_own_model: bool = False
+    has_momentum: bool = False
+    has_optimizer: bool = False
 
     @property
     def reaches_optimum(self) -> bool:

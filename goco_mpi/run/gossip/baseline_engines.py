@@ -80,7 +80,8 @@ class AllreduceEngine(_SynchronousEngine):
 
     @override
     def _open_exchange(self, message_size: int) -> tuple[VectorExchange, Transport]:
-        transport = AllreduceTransport(self.session.comm.plain, message_size, self.session.poll_s)
+        session = self.session
+        transport = AllreduceTransport(session.comm.plain, message_size, session.poll_s, self.layout.method.number_type)
         return transport.exchange, transport
 
     @override
@@ -98,17 +99,20 @@ class AllreduceTransport:
     message_size : int
     poll_s : float
         Sleep between two tests of the request, in seconds.
+    number_type : type
 
     Attributes
     ----------
     exchange : AllreduceExchange
     """
 
-    def __init__(self, comm: MPI.Intracomm, message_size: int, poll_s: float) -> None:
+    def __init__(
+        self, comm: MPI.Intracomm, message_size: int, poll_s: float, number_type: type[Any] = np.float64
+    ) -> None:
         self._comm = comm
         self._poll_s = poll_s
         self._requests: list[Any] = []
-        self.exchange = AllreduceExchange(comm.Get_size(), message_size, self._start)
+        self.exchange = AllreduceExchange(comm.Get_size(), message_size, self._start, number_type)
 
     def _start(self, own: Array, total: Array) -> None:
         self._requests = [self._comm.Iallreduce(own, total, MPI.SUM)]

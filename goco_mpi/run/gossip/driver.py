@@ -31,17 +31,22 @@ class Sleep(Delay):
 
     def __init__(self, stragglers: StragglerModel, rank: int) -> None:
         self._stragglers, self._rank = stragglers, rank
-        self._began_s = self._duration_s = 0.0
+        self._factor = stragglers.real_slowness(rank)
+        self._began_s = self._duration_s = self._resumed_s = 0.0
 
     @override
     def begin(self, round_: int) -> None:
         self._began_s, self._duration_s = time.perf_counter(), self._stragglers.duration_s(self._rank, round_)
+        self._resumed_s = self._began_s
 
     @override
     def fill(self, part: float) -> Iterator[None]:
-        while (left_s := self._began_s + self._duration_s * part - time.perf_counter()) > 0.0:
+        computed_s = time.perf_counter() - self._resumed_s
+        end_s = max(self._began_s + self._duration_s * part, self._resumed_s + self._factor * computed_s)
+        while (left_s := end_s - time.perf_counter()) > 0.0:
             time.sleep(min(SLEEP_S, left_s))
             yield
+        self._resumed_s = time.perf_counter()
 
 
 class TimedGradientWork(GradientWork):

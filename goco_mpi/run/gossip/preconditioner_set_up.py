@@ -93,7 +93,8 @@ class PreconditionerSetUp(Observer, Transport):
         def compute(action: ComputePiece) -> None:
             gradient_s = stragglers.duration_s(self._session.rank, computation.n_sums)
             duration_s = gradient_s * computation.next_sum.work * holders.n_ranks / holders.n_pieces
-            self._driver.compute(action, lambda piece: computation.term(holders.shards[piece]), duration_s)
+            factor = stragglers.real_slowness(self._session.rank)
+            self._driver.compute(action, lambda piece: computation.term(holders.shards[piece]), duration_s, factor)
 
         try:
             found = self._driver.run(computation, compute)

@@ -90,7 +90,9 @@ class SumEngine(Engine):
             return driver.call(function, *arguments) if answers else function(*arguments)
 
         def compute(action: ComputePiece) -> None:
-            driver.compute(action, rank.computation.term, rank.piece_s())
+            driver.compute(
+                action, rank.computation.term, rank.piece_s(), self.layout.stragglers.real_slowness(self.session.rank)
+            )
 
         rank.run_callback = run_callback
         try:

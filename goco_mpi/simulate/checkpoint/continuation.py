@@ -65,12 +65,3 @@ class Continuation:
 def plain_rows(rows: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """Return the rows of a table with Python's numbers. A checkpoint would store each of numpy's as an array."""
     return [{name: one.item() if isinstance(one, np.generic) else one for name, one in row.items()} for row in rows]
-
-
-def earlier_rows(saved: Mapping[str, Any], has_rank_loss: bool) -> list[dict[str, Any]]:
-    """Return the history of a checkpoint with the present columns, as ``record.rank_loss`` may have changed."""
-    rows: list[dict[str, Any]] = saved.get("history", [])
-    for row in rows:
-        rank_loss = row.pop("rank_loss", None)
-        row |= {"rank_loss": rank_loss} if has_rank_loss else {}
-    return rows

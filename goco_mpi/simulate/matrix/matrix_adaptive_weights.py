@@ -48,8 +48,11 @@ class StackedAdaptiveWeights(StackedMethod):
         self.kind = kind
         self.weigh = weigh
         n = len(inner.x)
-        self.done: list[Array] = []
-        self.first = np.zeros(n, dtype=np.int64)  # first round that counts for the rate of each worker
+        self.done = np.ones(n)
+        # The discounted sums of finished gradients and of rounds, with one finished round before the first.
+        self.of_run, self.since_change = np.ones((2, n)), np.ones((2, n))
+        self.before_streak = np.ones((2, n))  # ``since_change`` before the present gap, or series of gradients
+        self.streak = np.zeros(n)  # its length; negative for a gap
         self.q = np.ones((n, n))
         self.own = np.ones(n)
         self.updated = np.full((n, n), -1.0)  # round of each entry of Q, plus 1/2 if its worker is marked
@@ -80,30 +83,13 @@ class StackedAdaptiveWeights(StackedMethod):
 
     def observe_work(self, done: Array, t: int) -> None:
         """Store the fraction of its gradient that each worker finished."""
-        self.done.append(done.copy())
+        self.done = done
 
     def advance(self, g: Array, finished: Finished, eta: float, t: int) -> None:
         """Compute one round of the method, and exchange the rates."""
         self.inner.advance(g, finished, eta, t)
         self.x = self.inner.x
-        beta = 0.99 if self.kind == "recent" else 1.0
-        done = np.array(self.done)
-        if self.kind == "recent":
-            for i in np.flatnonzero(done[t]):
-                if _rate_changed(done[self.first[i] :, i]):
-                    self.first[i] = t
-        rates = np.empty(len(self.x))
-        for first in np.unique(self.first):
-            same = self.first == first
-            sums, n_rounds = _sums(done[first:, same], beta)
-            rates[same] = sums / n_rounds
-        if self.kind == "live":
-            rates[:] = 1.0
-        else:
-            sums, n_rounds = _sums(done, beta)
-            self.own = sums / n_rounds
-        if self.kind == "recent" and not self.conserves_sum:
-            rates[[i for i in np.flatnonzero(done[t] == 0.0) if _ends_in_long_gap(done[self.first[i] :, i])]] = 0.0
+        rates = self._rates()
         np.fill_diagonal(self.q, rates)
         np.fill_diagonal(self.updated, t)
         self.links.deliver(np.hstack([self.updated, self.q]), t)
@@ -120,25 +106,29 @@ class StackedAdaptiveWeights(StackedMethod):
             is_old = t + 1 - last > max(self.links.max_age, 5)
             self.updated[edges_of_all] = np.where(is_old, np.floor(last) + 0.5, last)
 
+    def _rates(self) -> Array:
+        """Count this round, and return the rate that each worker sends."""
+        beta, has_gradient = 0.99 if self.kind == "recent" else 1.0, self.done > 0.0
+        counts = np.stack([self.done, np.ones_like(self.done)])
+        ends_long_gap = has_gradient & self._is_unlikely() & (self.streak < 0)
+        goes_on = np.where(has_gradient, self.streak > 0, self.streak < 0)
+        self.before_streak = np.where(goes_on, self.before_streak, self.since_change)
+        self.streak = np.where(goes_on, self.streak, 0.0) + np.where(has_gradient, 1.0, -1.0)
+        if self.kind == "recent":
+            has_changed = ends_long_gap | (has_gradient & self._is_unlikely())
+            self.since_change[:, has_changed] = self.before_streak[:, has_changed] = 1.0
+            self.streak[has_changed] = 1.0
+        self.of_run, self.since_change = beta * self.of_run + counts, beta * self.since_change + counts
+        if self.kind == "live":
+            return np.ones_like(self.done)
+        self.own = self.of_run[0] / self.of_run[1]
+        has_stopped = ~has_gradient & self._is_unlikely() & (self.kind == "recent" and not self.conserves_sum)
+        return np.where(has_stopped, 0.0, self.since_change[0] / self.since_change[1])
 
-def _sums(done: Array, beta: float) -> tuple[Array, float]:
-    """Return the discounted sums of finished gradients and of rounds, with one finished round before the first."""
-    powers = beta ** np.arange(len(done), -1, -1.0)
-    return powers[0] + powers[1:] @ done, float(powers.sum())
-
-
-def _rate_changed(done: Array) -> bool:
-    """Return whether the last finished gradients of a worker are very unlikely with its previous completion rate."""
-    idle = np.flatnonzero(done == 0.0)
-    run = len(done) if not idle.size else len(done) - 1 - int(idle[-1])
-    n, r = _sums(done[: len(done) - run], 0.99)
-    if run == 1 and idle.size and _ends_in_long_gap(done[:-1]):
-        return True
-    return bool(r > n and betaln(n + 1 + run, r - n) - betaln(n + 1, r - n) < np.log(1e-4))
-
-
-def _ends_in_long_gap(done: Array) -> bool:
-    """Return whether the last rounds without a gradient are very unlikely with the previous completion rate."""
-    before = np.trim_zeros(done, "b")
-    n, r = _sums(before, 0.99)
-    return bool(betaln(n, r - n + 1 + len(done) - len(before)) - betaln(n, r - n + 1) < np.log(1e-4))
+    def _is_unlikely(self) -> Finished:
+        """Return for each worker whether its present streak is very unlikely with its completion rate before that."""
+        n, r = self.before_streak
+        with np.errstate(invalid="ignore"):  # for a worker that has never been late
+            of_series = betaln(n + 1 + self.streak, r - n) - betaln(n + 1, r - n)
+            of_gap = betaln(n, r - n + 1 - self.streak) - betaln(n, r - n + 1)
+        return np.asarray(np.where(self.streak > 0, np.where(r > n, of_series, 0.0), of_gap) < np.log(1e-4))

@@ -5,7 +5,7 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.core.methods.goco import momentum_of, stable_momentum
+from goco_mpi.core.methods.goco import mixing_scale, momentum_of
 from goco_mpi.core.step_size import ramped_momentum
 from goco_mpi.simulate.matrix.base import Finished, Links, StackedMethod
 
@@ -17,7 +17,7 @@ class StackedGoco(StackedMethod):
     def from_options(cls, x: Array, links: Links, options: Any) -> StackedMethod:
         """Return the method, or `StackedGocoWithMomentum` if the options ask for it."""
         beta = momentum_of(options)
-        return StackedGocoWithMomentum(x, links, stable_momentum(beta, links.matrix)) if beta else cls(x, links)
+        return StackedGocoWithMomentum(x, links, beta) if beta else cls(x, links)
 
     def advance(self, g: Array, finished: Finished, eta: float, t: int) -> None:
         """Compute one round."""
@@ -28,17 +28,19 @@ class StackedGoco(StackedMethod):
 
 
 class StackedGocoWithMomentum(StackedGoco):
-    """X+ = W (X + beta_t M - eta G) ; M <- (1 - weight of the older messages) (X+ - X)."""
+    """V = X + beta_t M - eta G ; X+ = V + c (W V - V) ; M <- (1 - c weight of the older messages) (X+ - X)."""
 
     def __init__(self, x: Array, links: Links, beta: float) -> None:
         super().__init__(x, links)
-        self.beta = beta
+        self.beta, self.c = beta, mixing_scale(beta, links.matrix)
         self.m = np.zeros_like(x)
 
     def advance(self, g: Array, finished: Finished, eta: float, t: int) -> None:
         """Compute one round. A worker without a gradient does not apply its momentum either."""
         before, links = self.x, self.links
         self.x = before + ramped_momentum(self.beta, t) * (finished | g.any(axis=1))[:, None] * self.m
+        v = self.x - eta * g
         super().advance(g, finished, eta, t)
+        self.x += (1.0 - self.c) * (v - self.x)
         is_older = (links.last_round < t) & (t - links.last_round <= links.max_age)
-        self.m = (1.0 - links.collect((links.weight * is_older)[:, None])) * (self.x - before)
+        self.m = (1.0 - self.c * links.collect((links.weight * is_older)[:, None])) * (self.x - before)

@@ -203,7 +203,7 @@ class Network:
             times = self._times(context, self._batch)
             exchange: TimedAllreduceExchange | TimedGossipExchange
             if method.exchange == "allreduce":
-                exchange = TimedAllreduceExchange(len(contexts), size, self._reduce)
+                exchange = TimedAllreduceExchange(len(contexts), size, self._reduce, method.number_type)
             else:
                 deadline = message_deadline(pacing.message_deadline_s)
                 options = GossipOptions(deadline, uneven=uneven, timetable=mixing.timetable)

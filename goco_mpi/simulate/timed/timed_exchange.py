@@ -180,10 +180,7 @@ class TimedAllreduceExchange(AllreduceExchange):
     """An allreduce that ends on all ranks at the same time."""
 
     busy_s = 0.0
-
-    def __init__(self, n_ranks: int, message_size: int, start: Callable[[Array, Array], None]) -> None:
-        super().__init__(n_ranks, message_size, start)
-        self._completed = False
+    _completed = False
 
     def complete(self) -> None:
         """End the reduction. The rank takes in its result with `take_in_pending`."""
