@@ -105,6 +105,8 @@ def divergence_advice(step_size: float | None, keys: Experiment | None = None) -
     if step_size is None:
         return "The steps do not settle. Check the features for outliers, raise model.l2, or use another method.kind."
     if keys is not None and keys.model.is_own:
+        if keys.method.learning_rate is None:  # its optimizer has the rate
+            return "The learning rate of the optimizer may be too large. Lower it, or clip the gradients."
         lower = f"method.learning_rate = {keys.method.learning_rate / 10.0:g}"
         return f"The learning rate {step_size:g} may be too large. Set {lower} or less, or check {keys.model.kind!r}."
     if keys is not None and keys.lacks_scaling:

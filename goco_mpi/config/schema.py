@@ -242,8 +242,9 @@ class CheckpointConfig(Table, frozen=True):
     every: Annotated[Rounds, COUNT] | None = None
     """Rounds between two checkpoints."""
     every_s: Annotated[Seconds, POSITIVE] | None = None
-    """Seconds between two checkpoints. ``exact_diffusion`` and ``chebyshev`` can only be saved by rounds, so they take
-    10 rounds instead, unless ``every`` is set. Without either key, a run with a directory is saved every 300 s."""
+    """Seconds between two checkpoints. ``exact_diffusion``, ``d2``, ``gradient_tracking`` and ``chebyshev`` can only be
+    saved by rounds, so they take 10 rounds instead, unless ``every`` is set. Without either key, a run with a
+    directory is saved every 300 s."""
 
 
 class RunConfig(Table, frozen=True):

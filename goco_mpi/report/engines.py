@@ -198,7 +198,11 @@ class Allreduce(Engine):
     @override
     def less_waiting(self, facts: RunFacts) -> Advice:
         gossip = 'gossip, which skips late ranks: `method.kind = "goco"`'
-        return (gossip,) if facts.has_own_model else (f'{gossip} or `"push_pull"`', "`goco plan RUN`, which estimates the gain")
+        return (
+            (gossip,)
+            if facts.has_own_model
+            else (f'{gossip} or `"push_pull"`', "`goco plan RUN`, which estimates the gain")
+        )
 
     @override
     def fewer_rounds(self, facts: RunFacts) -> Advice:

@@ -96,7 +96,9 @@ def test_plain_gossip_keeps_one_optimizer_for_each_rank():
 
 @pytest.mark.parametrize("kind", ["goco", "allreduce"])
 def test_messages_have_four_bytes_for_a_parameter(kind):
-    model = goco.Regressor(nn.Linear(100_000, 1), TensorDataset(torch.zeros(16, 100_000), torch.ones(16)), optimizer=SGD)
+    model = goco.Regressor(
+        nn.Linear(100_000, 1), TensorDataset(torch.zeros(16, 100_000), torch.ones(16)), optimizer=SGD
+    )
     result = goco_mpi.simulate({"rounds": 1, "method": {"kind": kind}}, 2, model=model, time=True)
     assert result.history[-1]["bytes_sent"] == pytest.approx(400_000, rel=0.03)
 

@@ -15,7 +15,7 @@ import pkgutil
 from goco_mpi.core.methods.base import Algorithm, Encoding, Gradient, Method, State, WorkerContext
 from goco_mpi.errors import InputError, check_one_of
 
-SHARED = ("adaptive_weights", "averaged", "base", "master", "options", "preconditioned")
+SHARED = ("adaptive_weights", "averaged", "base", "master", "options", "own_momentum", "preconditioned")
 """The files of this folder that are no methods."""
 ELSEWHERE = {"goco_exact": "goco_mpi.core.exact_goco.method", "lbfgs": "goco_mpi.core.exact_solver"}
 """The modules of the values of ``method.kind`` that have their own interface in place of `Method`."""
