@@ -5,9 +5,10 @@ Any process can therefore compute the draws of any worker, in any order and with
 A round has one stream, in which worker i jumps to number i. A stream per worker would take most of a simulation's time.
 """
 
+import functools
 from collections.abc import Callable
 from enum import IntEnum
-from typing import cast
+from typing import Any, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -33,6 +34,24 @@ class Purpose(IntEnum):
     SAMPLE = 22
     COMPUTE_TIME = 30
     GENERATED = 40
+
+
+def _generator(seed: int, purpose: Purpose, counter: list[int]) -> np.random.Generator:
+    return np.random.Generator(np.random.Philox(_key_class()(seed, purpose), counter=np.array(counter, np.uint64)))
+
+
+@functools.cache
+def _key_class() -> Any:
+    """Return a class that gives Philox its key. Its argument ``key`` would first draw a seed from the system."""
+
+    class Key(np.random.bit_generator.ISeedSequence):  # a rank that draws nothing does not import numpy.random
+        def __init__(self, *words: int) -> None:
+            self._words = words
+
+        def generate_state(self, n_words: int, dtype: Any = np.uint64) -> NDArray[Any]:
+            return np.array(self._words, dtype)
+
+    return Key
 
 
 def stream(seed: int, purpose: Purpose, worker: int = 0, round_: int = 0) -> np.random.Generator:
@@ -63,7 +82,7 @@ def stream(seed: int, purpose: Purpose, worker: int = 0, round_: int = 0) -> np.
     True
     """
     # Drawing advances the two low words of the counter; worker and round are the high ones.
-    return np.random.Generator(np.random.Philox(key=[seed, int(purpose)], counter=[0, 0, worker, round_]))
+    return _generator(seed, purpose, [0, 0, worker, round_])
 
 
 _DRAWS_PER_COUNT = 4
@@ -114,8 +133,7 @@ def uniform(seed: int, purpose: Purpose, round_: int, worker: int) -> float:
     True
     """
     count, index = divmod(worker, _DRAWS_PER_COUNT)
-    bits = np.random.Philox(key=[seed, int(purpose)], counter=[count, 0, 0, round_])
-    return float(np.random.Generator(bits).random(index + 1)[-1])
+    return float(_generator(seed, purpose, [count, 0, 0, round_]).random(index + 1)[-1])
 
 
 def edge_uniforms(

@@ -53,8 +53,7 @@ class LatestValues:
     def merge(self, entries: Array) -> None:
         """Copy the newer values from a neighbour's flat entries."""
         theirs = entries.reshape(self.entries.shape)
-        newer = theirs[0] > self.entries[0]
-        self.entries[:, newer] = theirs[:, newer]
+        np.copyto(self.entries, theirs, where=theirs[0] > self.entries[0])
 
     def total(self) -> float:
         """Return the sum of all ranks' newest values; NaN until every rank has posted one."""

@@ -1,5 +1,6 @@
 """Compute one worker's coded gradient of a model that an experiment names as ``FILE.py:FUNCTION``."""
 
+import copy
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Protocol, override
@@ -97,7 +98,9 @@ class OwnRows(LocalObjective):
             rows[rng.choice(len(rows), batch_size, replace=False, shuffle=False)] if batch_size < len(rows) else rows
             for rows in self.shards
         ]
-        return replace(self, batches=batches, seed=int(rng.integers(N_SEEDS)))
+        drawn = copy.copy(self)
+        drawn.batches, drawn.seed = batches, int(rng.integers(N_SEEDS))
+        return drawn
 
     def gradient_blocks(self, params: Array, out: Array, shard: int | None = None) -> Iterator[None]:
         """Compute the gradient of all shards, or that of one shard, in one block."""
@@ -106,7 +109,7 @@ class OwnRows(LocalObjective):
             lengths = [len(batches[k]) for k in places]
             weights = [self.row_weight * self.weights[k] * self.sizes[k] / len(batches[k]) for k in places]
             rows, seed = np.concatenate([batches[k] for k in places]), (self.seed + (shard or 0)) % N_SEEDS
-            self.model.gradient(params, rows, np.repeat(weights, lengths), out, seed)
+            self.model.gradient(params, rows, np.array(weights).repeat(lengths), out, seed)
         else:
             out[:] = 0.0
         yield

@@ -89,4 +89,4 @@ class Silence:
 
 
 def _marked(table: LatestValues, worker: int) -> frozenset[int]:
-    return frozenset(np.flatnonzero(table.entries[0] % 1.0).tolist()) - {worker}
+    return frozenset((table.entries[0] % 1.0).nonzero()[0].tolist()) - {worker}

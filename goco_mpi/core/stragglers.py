@@ -200,6 +200,8 @@ class StragglerModel:
 
     def arriving(self, source: NDArray[np.int64], dest: NDArray[np.int64], round_: int) -> NDArray[np.bool_]:
         """Return `arrives` of many messages, shaped like ``source`` and ``dest``."""
+        if not self.lossy:
+            return np.ones(source.shape, dtype=bool)
         there = self._passing(source, dest, round_)
         return there & self._passing(dest, source, round_) if self.paired_links else there
 

@@ -32,7 +32,7 @@ class ProgressThread:
     def __init__(self, take_in: Callable[[], None], period_s: float = PERIOD_S) -> None:
         self._take_in = take_in
         self._period_s = period_s
-        self._working = threading.Event()
+        self._is_working, self._awake = False, threading.Event()
         self._turn = threading.Lock()
         self._ended = False
         self._error: BaseException | None = None
@@ -48,7 +48,7 @@ class ProgressThread:
     ) -> None:
         """End the thread."""
         self._ended = True
-        self._working.set()
+        self._awake.set()
         self._thread.join()
 
     def run[T](self, function: Callable[..., T], *arguments: object) -> T:
@@ -67,7 +67,9 @@ class ProgressThread:
 
     def resume(self) -> None:
         """Let the thread take in messages."""
-        self._working.set()
+        self._is_working = True
+        if not self._awake.is_set():  # to set it would take a notable part of a short round
+            self._awake.set()
 
     def pause(self) -> None:
         """Wait until the thread has left MPI, and keep it out.
@@ -77,7 +79,7 @@ class ProgressThread:
         Exception
             If taking in messages failed in the thread.
         """
-        self._working.clear()
+        self._is_working = False
         with self._turn:
             pass
         if self._error is not None:
@@ -85,14 +87,17 @@ class ProgressThread:
 
     def _run(self) -> None:
         while not self._ended:
-            self._working.wait()
+            self._awake.clear()
+            if self._is_working or self._ended:
+                self._awake.set()
+            self._awake.wait()
             self._take_in_if_working()
             time.sleep(self._period_s)
 
     def _take_in_if_working(self) -> None:
         """Take in messages if the main thread is computing."""
         with self._turn:
-            if self._working.is_set() and not self._ended and self._error is None:
+            if self._is_working and not self._ended and self._error is None:
                 try:
                     self._take_in()
                 except BaseException as error:  # for the main thread to raise

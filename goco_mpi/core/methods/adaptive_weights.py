@@ -99,6 +99,7 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         self._news_rounds = news_rounds
         self._silence = silence
         self._table_size = 2 * n_workers
+        self._inputs: dict[int, tuple[object, ...]] = {}
 
     def _inner_state(self, state: AdaptiveWeightsState) -> State:
         return state.inner
@@ -120,6 +121,10 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         """Return the weights by the rates known now: the same object as long as they do not change."""
         context, of_steps = state.context, state.estimate.of_steps
         present, silent = self._rates(state)
+        limit = np.inf if state.limit is None else state.limit.growth(of_steps)
+        inputs = present.tobytes(), silent.tobytes(), of_steps, limit, state.encoding
+        if state.encoding is not None and state.alive is None and self._inputs.get(context.worker) == inputs:
+            return state.encoding  # it takes a fifth of a short round to find it again
         held, me, n_alive = context.held, context.worker, context.n_workers
         if state.alive is not None:
             held, present, silent = held[state.alive], present[state.alive], silent[state.alive]
@@ -129,11 +134,11 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         weights *= 1.0 - np.count_nonzero(silent) / n_alive  # gossip takes the mean over the others
         growth = weights.sum() / (1.0 / held.sum(axis=0)).sum() if weights.size else 0.0
         if growth > 0.0:
-            limit = np.inf if state.limit is None else state.limit.growth(of_steps)
             weights *= min(1.0, self._max_growth / (growth * of_steps), limit / growth)
         weights *= n_alive / context.n_shards
         if state.encoding is None or not np.array_equal(weights, state.encoding.weights):
             state.encoding = Encoding(weights)
+        self._inputs[context.worker] = *inputs[:-1], state.encoding
         return state.encoding
 
     def _rates(self, state: AdaptiveWeightsState) -> tuple[Array, NDArray[np.bool_]]:
@@ -181,20 +186,17 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
     ) -> None:
         """Update the table, and pass the messages without their tables to the inner method."""
         size, neighbors = self._table_size, list(state.context.neighbors)
-        before = state.table.entries[1, neighbors]
+        before = state.table.entries[1].copy()
         for received in inbox:
             if received.value is not None:
                 state.table.merge(received.value[-size:])
         if self._silence is not None:
             self._silence.mark(state.table, neighbors, state.round + 1)
-            least_age = self._silence.least_age(state.table, state.context.worker)
-            if MIN_GAP <= mixing.max_age < least_age:  # a lower limit is that of `RecentParams`, and stays
+            # A lower limit is that of `RecentParams`, and stays.
+            if MIN_GAP <= mixing.max_age < (least_age := self._silence.least_age(state.table, state.context.worker)):
                 mixing = replace(mixing, max_age=least_age)
         if state.limit is not None:
-            state.limit.count_neighbors(mixing.weights, before, state.table.entries[1, neighbors])
-        messages = [
-            received if received.value is None else replace(received, value=received.value[:-size])
-            for received in inbox
-        ]
+            state.limit.count_neighbors(mixing.weights, before[neighbors], state.table.entries[1, neighbors])
+        messages = [one if one.value is None else Received(one.value[:-size], one.age) for one in inbox]
         self._inner.receive(state.inner, own[:-size], messages, mixing, step_size)
         state.params = state.inner.params

@@ -11,6 +11,8 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.core.stragglers import StragglerModel
 
 Finished = NDArray[np.bool_]
+MAX_DENSE = 16
+"""Workers up to which a dense product is quicker than the call of a sparse one."""
 
 
 class StackedMethod(ABC):
@@ -107,6 +109,7 @@ class Links:
         self.last_round = np.full(len(self.dest), -(2**62), dtype=np.int64)
         self.last: Array | None = None
         self.perfect = not stragglers.lossy
+        self._mixing = mixing_matrix.toarray() if mixing_matrix.shape[0] <= MAX_DENSE else mixing_matrix
 
     @property
     def degrees(self) -> NDArray[np.int64]:
@@ -139,7 +142,7 @@ class Links:
         The vector is the first part of a message, of the same length as the rows of ``v``.
         """
         if self.perfect:
-            return np.asarray(self.matrix @ v)
+            return np.asarray(self._mixing @ v)
         assert self.last is not None
         usable = self._on_edges(np.where(t - self.last_round <= self.max_age, self.weight, 0.0))
         kept = 1.0 - usable.sum(axis=1)
