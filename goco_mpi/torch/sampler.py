@@ -226,6 +226,12 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         """The shards from which this rank draws."""
         return list(self._orders)
 
+    @property
+    def indices(self) -> list[int]:
+        """The sorted indices of all samples that this rank may draw. They are final after ``DataParallel(...)``."""
+        division = self._division
+        return sorted(division.index_of(sample) for shard in self._orders for sample in division.samples_of(shard))
+
     def end(self) -> None:
         """End the present pass and `epochs`, as the other ranks have finished."""
         self._is_over, self._has_prefetched = True, False

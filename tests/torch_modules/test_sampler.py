@@ -339,3 +339,12 @@ def test_with_delayed_counts_each_epoch_gets_a_batch():
             sampler.seen[1:] = sampler.seen[1:].clip(55)  # the others have completed four epochs
     assert list(passes) == list(range(6))
     assert [passes[epoch] for epoch in range(4)] == [[2]] * 4
+
+
+@pytest.mark.parametrize("shards", ["random", "in_order"])
+def test_indices_are_all_samples_that_a_rank_draws(shards):
+    samplers = [Sampler(range(41), shards=shards) for _ in range(4)]
+    for rank, one in enumerate(samplers):
+        one.attach(rank, 4, "aabb")
+    assert np.bincount(np.concatenate([one.indices for one in samplers])).tolist() == [2] * 41
+    assert [sorted(set(one)) for one in samplers] == [one.indices for one in samplers]
