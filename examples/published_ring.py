@@ -4,8 +4,8 @@
 
 The problem, the learning rates and the published rounds are those of figure 7 of Vogels et al., "RelaySum for
 decentralized deep learning on heterogeneous data", NeurIPS 2021. The last two are the results of its tuning without
-noise, as the notebook of that figure prints them. Our random problems are other draws of the same kind. Plain gossip gets
-the learning rates of D2. As in the figure, it only reaches the target if all ranks have the same optimum.
+noise, as the notebook of that figure prints them. Our random problems are other draws of the same kind. Plain gossip
+gets the learning rates of D2. As in the figure, it only reaches the target if all ranks have the same optimum.
 """
 
 from statistics import median

@@ -237,7 +237,7 @@ def _compare_scores(
     score_curves.print_costs(scored, targets, sign)
     run_table.print_doubts(variants)
     if lacking := [one.label for one in variants if one.histories and id(one) not in has_score]:
-        print(f"These variants have no test score: {'; '.join(lacking)}.")
+        print(f"Left out are the variants without a test score: {'; '.join(lacking)}.")
     if options.best:
         side = "highest" if sign > 0.0 else "lowest"
         print(f"Each variant has the {options.best} with the {side} test score. That score is a little too good.")

@@ -53,9 +53,9 @@ def difference_lines(named: Sequence[tuple[str, Mapping[str, Any]]], known: Cont
     return lines
 
 
-def print_differences(named: Sequence[tuple[str, Mapping[str, Any]]], known: Container[str] = ()) -> None:
+def print_differences(lines: Sequence[str]) -> None:
     """Print the `difference_lines` under a title, if there are any."""
-    if lines := difference_lines(named, known):
+    if lines:
         print("The runs differ in:", *lines, sep="\n  ")
 
 

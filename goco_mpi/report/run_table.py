@@ -10,7 +10,7 @@ from goco_mpi.report import effects, model_summary, penalty_path
 from goco_mpi.report.comparison import Variant, best, is_median_bound, measure_variants, median_cost
 from goco_mpi.report.console import UNKNOWN, number_cell, print_table, table_console, without_empty_columns
 from goco_mpi.report.curves import COSTS, LABELS, at_most, cost_to, has_cost, is_upper_bound, percent, progress_of
-from goco_mpi.report.differences import print_differences, settings_of
+from goco_mpi.report.differences import difference_lines, print_differences, settings_of
 from goco_mpi.report.headline import description, progress_text
 from goco_mpi.report.run_report import RunReport, median_rate, searches
 from goco_mpi.report.scaling_notes import PADDED, is_padded
@@ -85,7 +85,7 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
         table.add_row(*row)
     console = table_console(140)
     console.print(table)
-    print_differences([(run.name, settings_of(run)) for run in runs])
+    print_differences(difference_lines([(run.name, settings_of(run)) for run in runs]))
     for sentence in filter(None, (text for run in runs for text in (run.rank_error_text, run.rank_score_text))):
         console.print(sentence, soft_wrap=True)
     for run in runs:
@@ -169,7 +169,7 @@ def print_sections(title: str, column: str, sections: Sequence[tuple[str, float,
 def print_doubts(variants: Sequence[Variant]) -> None:
     """Print the settings in which variants differ beside those of their labels, and the faults of their runs."""
     labelled = {key for variant in variants for key in variant.settings}
-    print_differences([(variant.name or variant.label, variant.keys) for variant in variants], labelled)
+    print_differences(difference_lines([(one.name or one.label, one.keys) for one in variants], labelled))
     for text, n_runs in (
         ("failed and count as never reaching a target", sum(variant.n_failed for variant in variants)),
         ("are not done yet and do not count", sum(variant.n_missing for variant in variants)),

@@ -48,17 +48,6 @@ PROBLEM = ("data.", "model.")
 """Beginnings of the keys that must be the same in all runs."""
 BY_METHOD_OR_SIZE = ("data.partition", "data.shards", N_SAMPLES)
 """Keys of the problem that may differ: their defaults depend on the method or the number of ranks."""
-OF_SIZE = (
-    "ranks",
-    "data.shards",
-    N_SAMPLES,
-    "simulate.gradient_s",
-    "rows_per_gradient",
-    "placement.ranks_per_node",
-    "placement.nodes",
-    "method.kind",
-)
-"""Settings that follow from the number of ranks, or that the label of a line has."""
 NO_EFFECT = (
     "seed",
     "record.",
@@ -137,6 +126,8 @@ class Study:
         Sentences on the limits of the times.
     has_whole_jobs : bool
         Whether the times include the start, the loading and the evaluation.
+    differences : tuple of str
+        The settings in which the runs on the most ranks differ.
     score_name : str
         Empty if no run has a test score.
     score_target : str
@@ -149,6 +140,7 @@ class Study:
     lines: list[Line]
     notes: tuple[str, ...] = ()
     has_whole_jobs: bool = False
+    differences: tuple[str, ...] = ()
     score_name: str = ""
     score_target: str = ""
 
@@ -218,8 +210,8 @@ def read_study(paths: Sequence[Path], gap: float, score: float | None = None) ->
     ]
     notes += [f"{run.path}. {run.bias}" for run in runs if run.bias]
     notes += [run.unfinished for run in runs if run.unfinished]
-    differing = difference_lines([(one.method, settings_of(one.record)) for one in timed], OF_SIZE)
-    notes += [f"The lines differ in {line}" for line in differing if not line.startswith("inject.")]
+    most = max(one.n_ranks for one in timed)
+    largest = [(one.method, settings_of(one.record)) for one in timed if one.n_ranks == most]
     return Study(
         weak=weak,
         gap=gap if known else None,
@@ -227,6 +219,7 @@ def read_study(paths: Sequence[Path], gap: float, score: float | None = None) ->
         lines=lines,
         notes=tuple(notes),
         has_whole_jobs=has_whole_jobs,
+        differences=tuple(difference_lines(largest)),
         score_name=score_name,
         score_target="" if score is None else f"a test {score_name} of {score:g}",
     )

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from goco_mpi.errors import InputError
 from goco_mpi.report.console import number_cell, table_console
 from goco_mpi.report.curves import percent
+from goco_mpi.report.differences import print_differences
 from goco_mpi.report.figures import add_legend, pyplot, save, size_of, study_styles, style_of
 from goco_mpi.report.scaling import Point, Study
 
@@ -117,6 +118,7 @@ def print_study(study: Study) -> None:
     console = table_console()
     console.print(f"{'Weak' if study.weak else 'Strong'} scaling: time {until}", soft_wrap=True)
     console.print(table)
+    print_differences(study.differences)
     if not study.has_whole_jobs:
         console.print("The times leave out the start of the job, the loading and the evaluation.", soft_wrap=True)
     for note in study.notes:

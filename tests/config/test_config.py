@@ -367,8 +367,8 @@ def test_methods_that_wait_have_no_deadlines():
 def test_an_option_of_other_methods_is_refused_with_their_names():
     message = refusal({"method": {"kind": "dgd", "momentum": 0.5}})
     assert message == (
-        "method.momentum is no option of this method. These have it: allreduce, goco, qg_momentum. Leave it out, or "
-        "change method.kind."
+        "method.momentum is no option of this method. These have it: allreduce, choco, goco, qg_momentum. Leave it "
+        "out, or change method.kind."
     )
     assert refusal({"method": {"kind": "allreduce", "late_gradients": "drop"}}).startswith(
         "method.late_gradients is no"

@@ -134,7 +134,7 @@ def test_a_method_has_its_own_options(own: str) -> None:
     with pytest.raises(InputError, match=r"'method\.time' in \[method\]\. Did you mean times"):
         parse_config({"method": {"kind": f"{own}:Halved", "time": 2}})
     with pytest.raises(
-        InputError, match=r"^method\.momentum is no option of this method\. These have it: allreduce, goco, qg_"
+        InputError, match=r"^method\.momentum is no option of this method\. These have it: allreduce, choco, goco"
     ):
         parse_config({"method": {"kind": f"{own}:Own", "momentum": 0.5}})
 

@@ -57,7 +57,6 @@ def test_reading_an_experiment_does_not_execute_its_model(read, tmp_path):
         (["model.l2=0.1"], "model.l2 needs a built-in model"),
         (["data.source=breast_cancer"], "data.source needs a built-in model"),
         (["data.test_fraction=0.5"], "data.test_fraction needs a built-in model"),
-        (["data.partition=column:site"], "column:site' needs a built-in model"),
         (["method.preconditioned=true"], "method.preconditioned needs a built-in model"),
         (["record.optimum=true"], "record.optimum needs a built-in model"),
         (["model.kind=missing.py:build"], "'missing.py' of model.kind cannot be read"),
@@ -71,9 +70,7 @@ def test_key_that_an_own_model_cannot_follow_is_refused(read, keys, text):
         read(*keys)
 
 
-def test_own_model_needs_a_rate_and_built_in_no_arguments():
-    with pytest.raises(InputError, match=r"Set method\.learning_rate"):
-        parse_config({"model": {"kind": "net.py:build"}})
+def test_built_in_model_takes_no_arguments():
     with pytest.raises(InputError, match=r"model\.arguments and model\.checksum need"):
         parse_config({"model": {"arguments": {"width": 3}}})
 

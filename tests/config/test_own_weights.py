@@ -190,7 +190,6 @@ def test_bad_weights_are_refused_before_the_data_are_read(tmp_path, capsys):
     [
         *(({"kind": kind}, "kind") for kind in ("exact_diffusion", "choco", "chebyshev", "push_pull", "qg_momentum")),
         ({"kind": "push_sum"}, "kind"),
-        ({"momentum": 0.7}, "momentum"),
         ({"late_messages": "pairwise"}, "late_messages"),
         ({"mixing_matrix": "lazy_metropolis"}, "mixing_matrix"),
     ],

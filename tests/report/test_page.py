@@ -138,9 +138,9 @@ def test_page_is_complete_and_self_contained(recorded: Path, simulated: Path, tm
     for reference in re.findall(r"url\(#([^)]+)\)", (tmp_path / "page.html").read_text()):
         assert reference in names
     figures = found.figures()
-    # Progress against four costs and consensus distance; activity, use of time and completion rates; ages; graph,
-    # placement and coverage; graph and placement of the simulation.
-    assert len(figures) == 5 + 3 + 1 + 3 + 2
+    # Progress against four costs, test score and consensus distance; activity, use of time and completion rates; ages;
+    # graph, placement and coverage; graph and placement of the simulation.
+    assert len(figures) == 6 + 3 + 1 + 3 + 2
     assert all(len(label) > 10 for label in figures)
     svg = [attributes for tag, attributes in found.tags if tag == "svg"]
     assert len(svg) == len(figures) + 1  # there are two activity maps, one for narrow pages
@@ -200,7 +200,7 @@ def test_activity_is_shown_by_rounds_without_a_timeline(
     found = page(tmp_path, bare)
     assert "Timeline: The run was made with record.timeline = false." in found.said()
     assert "Activity of the ranks by rounds" in found.said()
-    assert len(found.figures()) == 12
+    assert len(found.figures()) == 13
 
 
 @pytest.mark.usefixtures("undrawn")
@@ -210,7 +210,7 @@ def test_message_ages_are_unknown_without_events(recorded: Path, tmp_path: Path)
     (bare / "timeline.npz").unlink()
     found = page(tmp_path, bare)
     assert "the ages of the vectors are unknown. The run directory has no events.npz." in found.said()
-    assert len(found.figures()) == 10
+    assert len(found.figures()) == 11
 
 
 @pytest.mark.usefixtures("undrawn")
@@ -231,7 +231,7 @@ def test_damaged_events_are_named_and_the_rest_shown(recorded: Path, tmp_path: P
     (damaged / "events.npz").write_bytes(b"It was a bright cold day in April")
     found = page(tmp_path, damaged)
     assert "events.npz' is damaged" in found.said()
-    assert len(found.figures()) == 10
+    assert len(found.figures()) == 11
 
 
 @pytest.mark.usefixtures("undrawn")
@@ -243,7 +243,7 @@ def test_unreadable_config_is_reported_and_the_rest_shown(recorded: Path, tmp_pa
     found = page(tmp_path, unreadable)
     assert "Graph and placement: This version of goco cannot read the experiment" in found.said()
     assert "no_such_key" in found.said()
-    assert len(found.figures()) == 7  # without activity, message ages, graph, placement and coverage
+    assert len(found.figures()) == 8  # without activity, message ages, graph, placement and coverage
 
 
 @pytest.mark.medium

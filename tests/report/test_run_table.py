@@ -24,7 +24,8 @@ def record(
     return RunRecord(
         path=Path("runs") / name,
         run={
-            "config": {"model": {"kind": "softmax"}},
+            "config": {"model": {"kind": "softmax"}, "method": {"kind": "goco"}},
+            "environment": {},
             "result": {
                 "wall_s": times[-1],
                 "suboptimality": gaps[-1],

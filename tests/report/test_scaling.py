@@ -190,7 +190,7 @@ def test_report_prints_and_draws_a_scaling_study(tmp_path: Path, capsys: pytest.
     assert "Raise --gap" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("option", [["--html", "a.html"], ["--targets", "0.1"], ["--round", "0"], ["--floor", "0.1"]])
+@pytest.mark.parametrize("option", [["--html", "a.html"], ["--best", "seed"], ["--round", "0"], ["--floor", "0.1"]])
 def test_scaling_refuses_options_without_effect(capsys: pytest.CaptureFixture[str], option: list[str]) -> None:
     assert main(["report", "runs", "--scaling", *option]) == 2
     assert "--scaling goes with" in capsys.readouterr().err

@@ -69,7 +69,9 @@ def test_the_floor_is_any_score_below_the_highest(panels, tmp_path):
 
 def test_the_best_value_has_the_highest_last_score():
     curves = {"1": [0.1, 0.8, 0.7], "2": [0.1, 0.2, 0.9], "3": [0.1, 0.2, 1.0]}
-    variants = [Variant("a", {"step": step}, [history(one)], 2 * (step == "3")) for step, one in curves.items()]
+    variants = [
+        Variant("a", {"step": step}, [history(one)], 2 * (step == "3"), score_name="R2") for step, one in curves.items()
+    ]
     assert [one.settings for one in score_curves.best(variants, "step")] == [{"step": "2"}]
 
 

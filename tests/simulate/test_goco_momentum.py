@@ -33,17 +33,18 @@ def experiment(**tables):
 
 
 @pytest.mark.parametrize("form", ["matrix", "lockstep", "timed"])
-@pytest.mark.parametrize(("graph", "n_ranks", "beta"), [("ring", 4, 0.7), ("torus", 16, 0.25)])
-def test_rounds_follow_the_equations(form, graph, n_ranks, beta):
-    """The torus has the eigenvalue -0.6, which lowers the momentum."""
+@pytest.mark.parametrize(("graph", "n_ranks", "scale"), [("ring", 4, 1.0), ("torus", 16, 0.859)])
+def test_rounds_follow_the_equations(form, graph, n_ranks, scale):
+    """The torus has the eigenvalue -0.6, so its weights shrink by (1 + 0.9 / 2.4) / 1.6."""
     waiting = {"gradient_deadline_s": "inf", "message_deadline_s": "inf"}
     config = experiment(topology={"kind": graph}, method=waiting, inject={"kind": "bernoulli", "probability": 0.3})
     simulation = Simulation(config, n_ranks)
     x = before = np.zeros((n_ranks, 31))
     for t in range(config.rounds):
         g = np.array([local.gradient(row) for local, row in zip(simulation.local_objectives, x, strict=True)])
-        step = -0.1 * g + min(beta, t / (t + 3)) * (x - before)
-        x, before = simulation.layout.mixing_matrix @ (x + simulation.layout.stragglers.finishing(t)[:, None] * step), x
+        step = -0.1 * g + min(0.7, t / (t + 3)) * (x - before)
+        stepped = x + simulation.layout.stragglers.finishing(t)[:, None] * step
+        x, before = (1.0 - scale) * stepped + scale * simulation.layout.mixing_matrix @ stepped, x
     if form == "timed":
         found = simulate_in_time(config, n_ranks, judged=False).outcome.stacked_params
     else:

@@ -65,6 +65,11 @@ def test_published_methods_reach_the_optimum_on_a_torus(kind):
     np.testing.assert_allclose(result.stacked_params, np.tile(model.points.mean(axis=0), (16, 1)), atol=1e-4)
 
 
+def test_a_model_without_an_optimizer_needs_a_learning_rate():
+    with pytest.raises(InputError, match=r"Set method\.learning_rate"):
+        goco_mpi.simulate({}, 2, model=Points())
+
+
 def test_a_column_of_the_model_divides_the_rows():
     model, keys = Points(), {"rounds": 1, "method": {"kind": "dgd", "learning_rate": 0.1}}
     goco_mpi.simulate(keys | {"data": {"partition": "column:speaker", "shards": 4}}, 4, model=model)

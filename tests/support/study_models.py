@@ -13,7 +13,7 @@ SCORED = {
 
 
 class Points:
-    """The loss of a row is half its squared distance. The score is the first parameter, and the test loss the second."""
+    """A row's loss is half its squared distance. The score is the first parameter, and the test loss the second."""
 
     def __init__(self, n_rows=32):
         self.points = np.random.default_rng(0).standard_normal((n_rows, 2)) + 3.0
