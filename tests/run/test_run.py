@@ -677,13 +677,22 @@ def test_only_the_first_reason_to_stop_counts() -> None:
     assert exchange.sent == [0]
 
 
+def squared_norm(n_ranks):
+    """Return one rank's part of an objective without test rows."""
+
+    def loss(x):
+        return float(x @ x) / n_ranks
+
+    return SimpleNamespace(loss=loss, sampled_loss=loss, test_sums=lambda x: (0.0, 0.0, np.nan))
+
+
 @pytest.mark.mpi(min_size=2)
 def test_a_late_rank_does_not_change_recorded_losses(session: Session) -> None:
     """With a method that keeps the parameters of all ranks equal."""
     is_late = session.rank == session.size - 1
     snapshots = snapshots_of_rounds(2 if is_late else 5, every=1)
     snapshots.replace_last(5, rank_in(5, 50, 5.0))
-    local = SimpleNamespace(loss=lambda x: float(x @ x) / session.size, test_scores=lambda x: None)
+    local = squared_norm(session.size)
     found, last = evaluate.history(session, local, snapshots, equal=True)  # type: ignore[arg-type]
     assert last.tolist() == [5.0, 5.0]
     assert [row["loss"] for row in found] == pytest.approx([2.0 * x * x for x in range(6)])
@@ -696,7 +705,7 @@ def test_a_rank_that_resumes_behind_gives_no_early_row(session):
     snapshots.resume([], first_round=20)
     snapshots.start(rank_in(first, 0, 1.0))
     snapshots.replace_last(30, rank_in(30, 50, 5.0))
-    local = SimpleNamespace(loss=lambda x: float(x @ x) / session.size, test_scores=lambda x: None)
+    local = squared_norm(session.size)
     found, _ = evaluate.history(session, local, snapshots)
     assert [row["round"] for row in found] == [20, 30]
 
