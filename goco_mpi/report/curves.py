@@ -33,7 +33,8 @@ LABELS = {
 }
 """Names for the columns of a history that are shown against a cost."""
 SHORTFALL = "shortfall"
-HIGHER_IS_BETTER = re.compile(r"accuracy|likelihood|\bneg|^[RD]2$", re.IGNORECASE)
+HIGHER_IS_BETTER = re.compile(r"(?<!in)accuracy|likelihood|^[RD]2$", re.IGNORECASE)
+NEGATIVE = re.compile(r"\bneg(ative)?[ _-]", re.IGNORECASE)
 LOWER_IS_BETTER = re.compile(r"loss|error|perplexity|entropy|\b(r?mse|mae|nll|wer)\b", re.IGNORECASE)
 MIN_ERROR = 1e-13
 """Lowest remaining error in a curve. The optimum itself is not known more accurately."""
@@ -84,10 +85,9 @@ def sign_of_score(name: str, histories: Iterable[History]) -> float:
     >>> sign_of_score("accuracy", []), sign_of_score("word error rate", []), sign_of_score("score", [falling])
     (1.0, -1.0, -1.0)
     """
-    if HIGHER_IS_BETTER.search(name):
-        return 1.0
-    if LOWER_IS_BETTER.search(name):
-        return -1.0
+    for words, sign in ((HIGHER_IS_BETTER, 1.0), (LOWER_IS_BETTER, -1.0)):
+        if words.search(name):
+            return -sign if NEGATIVE.search(name) else sign
     votes = 0.0
     for history in histories:
         is_scored = np.isfinite(history["test_score"])

@@ -17,6 +17,8 @@ KEYS_OF = {
     "shards": ("data.shards",),
 }
 """The keys that a setting in effect replaces. It takes the name of the first."""
+IF_ABSENT = {"method.momentum": 0.0, "optimizer": "none", "schedule": "none", "clip": "none"}
+"""What holds for a run without these settings. Other keys that it lacks belong to a method that it does not have."""
 MAX_NAMES, MAX_VALUES = 3, 6
 
 
@@ -29,6 +31,7 @@ def settings_of(run: RunRecord) -> dict[str, Any]:
         found = {one: own for one, own in found.items() if one not in replaced} | {key: value}
     if "momentum" in run.run["result"].get("in_effect", {}):
         found.setdefault("mixing_scale", 1.0)
+    found |= {key: value for key, value in IF_ABSENT.items() if found.get(key) is None}
     return found | {"ranks": run.run["environment"].get("n_ranks")}
 
 

@@ -69,7 +69,7 @@ def simulate(
     InputError
         If config, data and number of ranks do not fit.
     RunError
-        If the run diverged, or the record cannot be written.
+        If the parameters are no longer finite, or the record cannot be written.
 
     Examples
     --------

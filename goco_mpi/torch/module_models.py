@@ -23,7 +23,15 @@ from goco_mpi.errors import InputError
 from goco_mpi.torch.labelled_rows import BLOCK, Batch, Collate, LabelledRows
 from goco_mpi.torch.rank_threads import set_threads
 from goco_mpi.torch.recipe import Recipe
-from goco_mpi.torch.target_shapes import axis_of_classes, chances, class_numbers, has_one_logit, like, mean_of_positions
+from goco_mpi.torch.target_shapes import (
+    axis_of_classes,
+    chances,
+    class_numbers,
+    has_one_logit,
+    like,
+    mean_of_positions,
+    without_padding,
+)
 
 Measure = Callable[[Any, torch.Tensor], torch.Tensor]
 """(outputs, targets) -> one or more numbers for each row"""
@@ -55,7 +63,7 @@ class ModuleModel(ABC):
     ) -> None:
         set_threads()
         self.module, self.loss_rows, self._weight_decay = module, loss_rows, weight_decay
-        self.columns, self._class_axis = columns, class_axis
+        self.columns, self._class_axis, self._may_pad = columns, class_axis, collate is not None
         self._train = LabelledRows("train", train, collate)
         self._test = LabelledRows("test", () if test is None else test, collate)
         if not len(self._train):
@@ -150,8 +158,7 @@ class ModuleModel(ABC):
         outputs = self._outputs(inputs)
         return [self._row_means(measure(outputs, targets), targets) for measure in measures]
 
-    @staticmethod
-    def _row_means(found: Any, targets: torch.Tensor) -> torch.Tensor:
+    def _row_means(self, found: Any, targets: torch.Tensor) -> torch.Tensor:
         if not isinstance(found, torch.Tensor) or found.shape[:1] != targets.shape[:1]:
             got = f"the shape {tuple(found.shape)}" if isinstance(found, torch.Tensor) else f"a {type(found).__name__}"
             raise InputError(
@@ -159,6 +166,8 @@ class ModuleModel(ABC):
                 "Give PyTorch's loss reduction='none'."
             )
         found = found if found.is_floating_point() else found.float()
+        if self._may_pad:
+            return mean_of_positions(found, targets)
         return found if found.ndim == 1 else found.flatten(1).mean(dim=1)
 
     def gradient(self, x: Array, rows: Rows, weights: Array, out: Array, seed: int) -> None:
@@ -326,13 +335,15 @@ class Regressor(ModuleModel):
 
     @cached_property
     def _test_variance(self) -> float:
-        variance = float(torch.cat(list(self._test.targets())).double().var(dim=0, correction=0).mean())
+        blocks = list(self._test.targets())
+        targets = without_padding(blocks) if self._may_pad else torch.cat(blocks)
+        variance = float(targets.double().var(dim=0, correction=0).mean())
         if not variance > 0.0:
             raise InputError("R2 needs finite test targets that are not all equal. Give other rows, or own scores.")
         return variance
 
     def _sort_keys(self, targets: torch.Tensor) -> torch.Tensor:
-        return targets.double().mean(dim=1)
+        return self._row_means(targets.double(), targets)
 
 
 def _trained_parameters(module: torch.nn.Module, first_pass: Callable[[], None]) -> list[torch.Tensor]:

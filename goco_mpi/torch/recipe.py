@@ -7,6 +7,7 @@ the optimizer borrows for a step.
 import inspect
 import itertools
 import warnings
+import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any
@@ -31,6 +32,8 @@ type Settings = list[dict[str, Any]]
 """Entries of each group of an optimizer."""
 
 METHODS = "goco", "dgd", "allreduce"
+LENGTHS = {"T_max", "T_0", "total_steps"}
+"""The arguments of a scheduler's class that get the number of rounds."""
 NUMBER_TYPES = {torch.float32: np.float32, torch.float64: np.float64}
 
 
@@ -72,7 +75,22 @@ class Recipe:
             raise InputError(
                 f"optimizer must return a torch.optim.Optimizer but LBFGS. Got {type(optimizer).__name__}."
             )
+        if {one for group in optimizer.param_groups for one in group["params"]}.isdisjoint(self.parameters):
+            raise InputError("optimizer must step the parameters that it is called with. Got those of another module.")
         return optimizer
+
+    def checksum(self) -> int:
+        """Return a number that changes with the settings. The state of one optimizer cannot continue in another."""
+        optimizer = self.new_optimizer()
+        usual = inspect.signature(type(optimizer)).parameters  # left out, as a later PyTorch has more of them
+        groups = [
+            (place, name, f"{value:.6g}" if isinstance(value, float) else value)
+            for place, group in enumerate(_settings(optimizer))
+            for name, value in sorted(group.items())
+            if isinstance(value, int | float | tuple) and name in usual and value != usual[name].default
+        ]
+        schedule = self.schedule and getattr(self.schedule, "__name__", "")
+        return zlib.crc32(repr([type(optimizer).__name__, groups, schedule, self.clip, self.is_plain]).encode())
 
     def method(self, layout: Layout, guard: Guard) -> Method[Any]:
         """Return the method of an experiment, with the steps of this recipe.
@@ -194,6 +212,11 @@ class Steps:
 def _new_schedule(create: Callable[..., Any], optimizer: torch.optim.Optimizer, n_rounds: int) -> Any:
     """Return the schedule of an optimizer. A function with two arguments also gets the number of rounds."""
     needed = [one for one in inspect.signature(create).parameters.values() if one.default is one.empty]
+    if isinstance(create, type) and not {one.name for one in needed[1:]} <= LENGTHS:
+        raise InputError(
+            f"schedule = {create.__name__} needs {needed[1].name}. Use schedule=lambda optimizer: "
+            f"{create.__name__}(optimizer, ...)."
+        )
     schedule = create(optimizer, n_rounds) if len(needed) == 2 else create(optimizer)
     if isinstance(schedule, ReduceLROnPlateau) or not hasattr(schedule, "step"):
         raise InputError(f"schedule must return a scheduler that needs no metric. Got {type(schedule).__name__}.")

@@ -72,9 +72,26 @@ def axis_of_classes(outputs: torch.Tensor, targets: torch.Tensor) -> int:
     return -1
 
 
-def mean_of_positions(values: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
-    """Return the mean of each row over its positions that are no padding."""
-    if labels.ndim == 1:
+def mean_of_positions(values: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
+    """Return the mean of each row over its positions that are no padding. One shape may have further last axes."""
+    if values.ndim == 1:
         return values
-    counts = labels != PADDING
-    return (values * counts).flatten(1).sum(dim=1) / counts.flatten(1).sum(dim=1).clamp(min=1)
+    if (counts := targets != PADDING).all():
+        return values.flatten(1).mean(dim=1)
+    if values.shape[: targets.ndim] != targets.shape[: values.ndim]:
+        raise InputError(
+            f"losses and scores of padded targets need a number for each row or position. Got the shape "
+            f"{tuple(values.shape)} for targets of the shape {tuple(targets.shape)}."
+        )
+    shared = targets.shape[: values.ndim]
+    values, counts = values.reshape(*shared, -1).mean(dim=-1), counts.reshape(*shared, -1).any(dim=-1)
+    values, counts = values.reshape(len(values), -1), counts.reshape(len(counts), -1)
+    return torch.where(counts, values, 0.0).sum(dim=1) / counts.sum(dim=1).clamp(min=1)
+
+
+def without_padding(blocks: list[torch.Tensor]) -> torch.Tensor:
+    """Return blocks of targets as one tensor. Of padded sequences, it has the positions that count as its rows."""
+    if blocks[0].ndim == 1 or not (len({one.shape[1:] for one in blocks}) > 1 or any(PADDING in one for one in blocks)):
+        return torch.cat(blocks)
+    positions = torch.cat([one.flatten(0, 1) for one in blocks])
+    return positions[(positions != PADDING).reshape(len(positions), -1).any(dim=1)]

@@ -73,6 +73,8 @@ def test_best_takes_the_lowest_score_if_that_is_an_error(report):
         ("score", [2.3, 0.9, 3.0], -1),
         ("RMSE", [1, 2, 3], -1),
         ("neg_log_loss", [3, 2, 1], 1),
+        ("negative log-likelihood loss", [1, 2, 3], -1),
+        ("inaccuracy", [3, 2, 1], -1),
     ],
 )
 def test_the_better_side_follows_from_the_name_or_the_first_progress(name, scores, sign):
@@ -86,6 +88,11 @@ def test_a_report_names_the_settings_in_which_variants_differ(report):
     assert "method.max_age: 2 (coded); 9 (plain)" in printed
     assert "rows_per_gradient: 4 (coded); 2 (plain)" in printed
     assert "method.learning_rate" not in printed
+
+
+def test_a_momentum_differs_from_a_method_without_one(report):
+    variants = '[{name = "heavy", method.momentum = 0.5}, {name = "plain", method.kind = "dgd"}]'
+    assert "method.momentum: 0.5 (heavy); 0.0 (plain)" in report(f"ranks = 4\nvariant = {variants}\n")
 
 
 def test_a_scaling_study_has_the_names_the_scores_and_the_time_to_one(report, tmp_path):

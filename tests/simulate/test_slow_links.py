@@ -46,6 +46,13 @@ def test_ranks_keep_mixing_on_slow_links(tmp_path, is_slow, keys):
     assert_even(outcome_with(tmp_path, is_slow, *keys))
 
 
+@pytest.mark.parametrize("key", ["method.late_messages=skip", "method.max_age=0", "method.max_age=2"])
+def test_gradients_count_if_all_links_are_slow(tmp_path, key):
+    outcome = outcome_with(tmp_path, lambda *_: True, key)
+    assert max(rank["late_gradients"] for rank in outcome.ranks) <= 3
+    assert_even(outcome)
+
+
 def test_ranks_inside_a_rack_follow_the_pace(tmp_path):
     outcome = outcome_with(tmp_path, lambda a, b, now: a // 4 != b // 4, "topology.kind=ring", n_ranks=8)
     assert outcome.params.min() > 0.9 * outcome.params.max()

@@ -88,3 +88,19 @@ def test_only_the_ends_of_a_history_take_all_rows():
     result = goco_mpi.simulate({"method": {"learning_rate": 0.1, "batch_size": 1}}, 2, model=model)
     assert model.n_scored < 2 * 40_000 + 10 * 4096
     assert result.fun == pytest.approx(np.square(result.x - model.points).sum(axis=1).mean() / 2)
+
+
+def test_a_model_may_ask_for_all_rows_in_each_loss():
+    model = Points(40_000)
+    model.loss_rows = None
+    result = goco_mpi.simulate({"method": {"learning_rate": 0.1, "batch_size": 1}}, 2, model=model)
+    assert model.n_scored >= len(result.history) * 40_000
+
+
+@pytest.mark.parametrize(
+    ("keys", "model", "words"),
+    [({"model": {"arguments": {"n_rows": 8}}}, Points(), "need a function"), ({}, "net.py:build", "Name a file in")],
+)
+def test_a_model_object_is_not_mixed_up_with_a_file(keys, model, words):
+    with pytest.raises(goco_mpi.InputError, match=words):
+        goco_mpi.simulate(keys | {"method": {"learning_rate": 0.1}}, 2, model=model)

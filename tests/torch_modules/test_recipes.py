@@ -17,7 +17,7 @@ from torch.nn.functional import cross_entropy  # noqa: E402
 from torch.nn.utils import clip_grad_norm_, parameters_to_vector  # noqa: E402
 from torch.nn.utils.rnn import pad_sequence  # noqa: E402
 from torch.optim import SGD, Adagrad, AdamW  # noqa: E402
-from torch.optim.lr_scheduler import CosineAnnealingLR, OneCycleLR, ReduceLROnPlateau  # noqa: E402
+from torch.optim.lr_scheduler import CosineAnnealingLR, OneCycleLR, ReduceLROnPlateau, StepLR  # noqa: E402
 from torch.utils.data import TensorDataset  # noqa: E402
 
 import goco_mpi  # noqa: E402
@@ -112,6 +112,8 @@ def test_messages_have_four_bytes_for_a_parameter(kind):
         ({"optimizer": AdamW, "schedule": lambda own: OneCycleLR(own, 0.1, 5)}, {}, "must last for all 200 rounds"),
         ({"optimizer": lambda own: AdamW(own, -1.0)}, {}, "optimizer or schedule. ValueError: Invalid learning rate"),
         ({"optimizer": AdamW(network().parameters())}, {}, "must be functions"),
+        ({"optimizer": lambda own: AdamW(network().parameters())}, {}, "those of another module"),
+        ({"optimizer": AdamW, "schedule": StepLR}, {}, "StepLR needs step_size"),
         ({"clip": 1.0}, {}, "need an optimizer"),
         ({}, {}, "no automatic learning rate"),
     ],
@@ -128,6 +130,23 @@ def test_resumed_simulation_keeps_the_state_of_the_optimizer(tmp_path):
     goco_mpi.simulate(keys | {"rounds": 10}, 3, model=model, out=tmp_path / "parts")
     parts = goco_mpi.simulate(keys | {"rounds": 20}, 3, model=model, out=tmp_path / "parts", resume=True)
     np.testing.assert_allclose(parts.x, whole.x, atol=1e-6)
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ({"optimizer": SGD}, {"optimizer": AdamW}),
+        ({}, {"optimizer": AdamW}),
+        ({"optimizer": AdamW}, {"optimizer": lambda own: AdamW(own, betas=(0.5, 0.9))}),
+        ({"optimizer": AdamW}, {"optimizer": AdamW, "clip": 1.0}),
+    ],
+)
+def test_a_resume_with_another_recipe_is_refused(tmp_path, first, second):
+    keys, place = {"method": {"learning_rate": 0.01}, "checkpoint": {"every": 2}}, {"out": tmp_path / "run"}
+    goco_mpi.simulate(keys | {"rounds": 2}, 2, model=goco.Classifier(network(), DATASET, **first), **place)
+    changed = goco.Classifier(network(), DATASET, **second)
+    with pytest.raises(InputError, match="the settings of its optimizer"):
+        goco_mpi.simulate(keys | {"rounds": 4}, 2, model=changed, resume=True, **place)
 
 
 @pytest.mark.parametrize("kind", ["goco", "allreduce"])
@@ -168,6 +187,17 @@ def test_padding_counts_neither_in_the_loss_nor_in_the_score():
     losses = [cross_entropy(module(item["tokens"]), item["tokens"]).item() for item in items]
     scores = [(module(item["tokens"]).argmax(dim=1) == item["tokens"]).float().mean().item() for item in items]
     assert model.score(model.x0, slice(None)) == pytest.approx((sum(scores), 3, sum(losses)))
+
+
+@pytest.mark.parametrize("own", [{}, {"losses": nn.MSELoss(reduction="none")}])
+def test_a_regressor_leaves_out_the_padding(own):
+    items = [{"tokens": torch.tensor(numbers)[:, None]} for numbers in ([1.0, 3.0], [2.0, 0.0, 2.0, 4.0], [2.0])]
+    doubling = nn.Linear(1, 1, bias=False)
+    nn.init.constant_(doubling.weight, 2.0)
+    model = goco.Regressor(doubling, items, items, collate=padded, **own)
+    losses, variance = 5.0 + 6.0 + 4.0, 10 / 7
+    assert model.score(model.x0, slice(None)) == pytest.approx((3 - losses / variance, 3, losses))
+    assert model.targets.tolist() == [2.0, 2.0, 2.0]
 
 
 def test_as_many_positions_as_classes_need_their_axis():

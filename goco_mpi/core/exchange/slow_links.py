@@ -120,8 +120,11 @@ class SlowLinks:
         return CUT_OFF if self.is_cut_off else self.pace_s
 
     def age_on_arrival(self) -> int:
-        """Return the age at which the neighbours get a message of this rank, if it is cut off; otherwise 0.
+        """Return the age at which most neighbours get a message of this rank; 0 if they wait for it.
 
-        The round in the message is already old, by the time that the news of it has needed.
+        Those that are cut off too do wait. The round in the message is already old, by the time that the news of it
+        has needed.
         """
-        return 2 * median_low(link.lag for link in self._links) - 1 if self.is_cut_off else 0
+        if not self.is_cut_off:
+            return 0
+        return median_low(0 if one.receive.status.pace_s == CUT_OFF else 2 * one.lag - 1 for one in self._links)

@@ -38,6 +38,7 @@ class CheckedModel:
         Whether the gradient of a row depends on the others in its batch.
     loss_rows : int
         The number of rows in the recorded loss.
+    chooses_loss_rows : bool
     recipe : Recipe or None
         The optimizer of a PyTorch module (`goco_mpi.torch.recipe`).
     compared_arrays : list of ndarray
@@ -66,6 +67,7 @@ class CheckedModel:
         if not (loss_rows is None or (isinstance(loss_rows, int | np.integer) and loss_rows > 0)):
             raise file.fault(f"loss_rows of the model must be None or a whole number above 0. Got {loss_rows!r}.")
         self.loss_rows = int(min(loss_rows or math.inf, len(self.targets)))
+        self.chooses_loss_rows = hasattr(model, "loss_rows")
 
     def _vector(self, name: str, given: object, are_labels: bool = False) -> Array:
         with self._file.guard(name):

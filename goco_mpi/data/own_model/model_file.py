@@ -80,6 +80,10 @@ class ModelFile:
             raise InputError("This experiment got its model as an object. Set model.kind = 'FILE.py:FUNCTION' instead.")
         elif isinstance(model := _given[-1], type) or inspect.isroutine(model):
             self._build = model
+        elif isinstance(model, str | Path):
+            raise InputError(f"model must be an object or a function. Got {model!r}. Name a file in model.kind.")
+        elif self._keys.arguments:
+            raise InputError("model.arguments need a function that builds the model. Got an object. Leave them out.")
         else:
             return model
         with self.guard(f"{self._name}({', '.join(['seed', *self._keys.arguments])})"):

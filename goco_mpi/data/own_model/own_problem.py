@@ -67,7 +67,7 @@ class OwnProblem:
         self.shards = partition(data.partition_kind, model.targets, data.n_shards, seed, data.concentration, groups)
         self.sizes = [len(rows) for rows in self.shards]
         self._loss_weights = self._sample_weights = self._weights_of_sample(model.loss_rows)
-        if model.loss_rows == self.n_rows and config.stop.target_loss is None:
+        if not model.chooses_loss_rows and config.stop.target_loss is None:
             self._sample_weights = self._weights_of_sample(min(SAMPLED_ROWS, self.n_rows))
         model.try_out(tried_test)
         checksum = zlib.crc32(np.concatenate([self.sizes, *self.shards]).astype("<i8").tobytes())

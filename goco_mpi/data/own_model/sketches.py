@@ -21,6 +21,7 @@ SUBJECTS = {
     "targets": "its targets",
     "data": "its data",
     "loss": "its losses on the same rows",
+    "recipe": "the settings of its optimizer, schedule or clipping",
 }
 TOLERANCE = 1e-5
 LEAST_NORM = 1e-2
@@ -34,13 +35,15 @@ SHIFT = 0.1
 
 
 def sketches_of(model: CheckedModel) -> dict[str, list[float]]:
-    """Return some numbers for each name of `SUBJECTS`. The first is the scale of the others."""
+    """Return some numbers for each of the `SUBJECTS` that it has. The first is the scale of the others."""
     shift = np.resize(SHIFT * stream(0, Purpose.SAMPLE).standard_normal(BLOCK), len(model.x0))
     try:
         losses = _of_losses(model, model.x0 + shift)
     except InputError:  # the model need not accept any parameters
         losses = _of_losses(model, model.x0.copy())
-    return {
+    with model.guarded("optimizer"):
+        of_recipe = {} if model.recipe is None else {"recipe": [0.0, float(model.recipe.checksum())]}
+    return of_recipe | {
         "x0": _of_arrays([model.x0]),
         "targets": _of_arrays([model.targets]),
         "data": _of_arrays(model.compared_arrays),
