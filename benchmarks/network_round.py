@@ -1,6 +1,7 @@
 """The processor time of a round with a dense network of a million parameters, beside a step of ``DataParallel``.
 
-Both ways have two ranks with a thread each, and 64 rows per rank. It needs PyTorch.
+All ways have two ranks with a thread each, and 64 rows per rank. The study takes the steps of the loop's optimizer, or
+else its own ones in float64. It needs PyTorch.
 """
 
 import os
@@ -20,12 +21,13 @@ N_RANKS, N_ROUNDS, N_ROWS, BATCH, WIDTH = 2, 60, 1024, 64, 900
 
 
 def measure(setup: Setup) -> Iterator[Row]:
-    """Yield the milliseconds of both ways, and their ratio."""
+    """Yield the milliseconds of each way, and their ratios."""
     os.environ["OMP_NUM_THREADS"] = "1"
-    of_goco, of_loop = np.array(replace(setup, n_ranks=N_RANKS).call(time_rounds, repeats=setup.repeats)).T
-    yield figure("round of goco", of_goco.tolist(), "ms")
+    *of_studies, of_loop = np.array(replace(setup, n_ranks=N_RANKS).call(time_rounds, repeats=setup.repeats)).T
     yield figure("step of DataParallel", of_loop.tolist(), "ms")
-    yield figure("goco / DataParallel", (of_goco / of_loop).tolist(), at_most=1.1)
+    for name, of_goco in zip(("goco with the optimizer", "goco in float64"), of_studies, strict=True):
+        yield figure(f"round of {name}", of_goco.tolist(), "ms")
+        yield figure(f"{name} / DataParallel", (of_goco / of_loop).tolist(), at_most=1.1)
 
 
 def _network() -> tuple[Any, Any]:
@@ -37,15 +39,17 @@ def _network() -> tuple[Any, Any]:
     return module, torch.utils.data.TensorDataset(torch.randn(N_ROWS, 196), torch.arange(N_ROWS) % 10)
 
 
-def build(seed: int) -> Any:
+def build(seed: int, has_optimizer: bool) -> Any:
     """Return the model of the experiment."""
+    import torch
+
     from goco_mpi.torch import Classifier
 
-    return Classifier(*_network())
+    return Classifier(*_network(), optimizer=torch.optim.SGD if has_optimizer else None)
 
 
 def time_rounds(session: Session, repeats: int) -> list[list[float]]:
-    """Return the median milliseconds of a round and of a step, for each repeat."""
+    """Return the median milliseconds of both rounds and of a step, for each repeat."""
     import torch
 
     from goco_mpi import train
@@ -61,9 +65,9 @@ def time_rounds(session: Session, repeats: int) -> list[list[float]]:
         marks.clear()
         return 1e3 * float(np.median(np.concatenate(found)))
 
-    def of_goco() -> float:
+    def of_goco(has_optimizer: bool) -> float:
         method = {"learning_rate": 0.01, "batch_size": BATCH // 4}  # a rank holds four shards
-        model = {"kind": f"{__file__}:build"}
+        model = {"kind": f"{__file__}:build", "arguments": {"has_optimizer": has_optimizer}}
         train({"rounds": N_ROUNDS, "model": model, "data": {"shards": 4}, "method": method}, callback=mark)
         return milliseconds()
 
@@ -80,4 +84,4 @@ def time_rounds(session: Session, repeats: int) -> list[list[float]]:
         parallel.finish()
         return milliseconds()
 
-    return [[of_goco(), of_loop()] for _ in range(repeats)]
+    return [[of_goco(has_optimizer=True), of_goco(has_optimizer=False), of_loop()] for _ in range(repeats)]
