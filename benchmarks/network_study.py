@@ -4,6 +4,8 @@ The target is the final accuracy of the allreduce with the same seed, minus one 
 the first recorded round with that accuracy. Each way computes 32 rows per rank and round. Simulations with another seed
 choose its learning rate and momentum on validation rows; the loop takes those of the allreduce. Each run is added to a
 file, and is not repeated. It needs Linux, PyTorch and Debian's package dataset-fashion-mnist, and uses one core.
+
+``--model cnn`` trains a CNN of a million parameters with AdamW instead, without the loop.
 """
 
 import contextlib
@@ -29,12 +31,14 @@ from benchmarks.slow_jobs.fashion import ALLREDUCE, GOCO, LOOP, UNCODED, WAYS
 from benchmarks.slow_jobs.launch import on_last_core, paced
 from benchmarks.slow_jobs.pacer import Pacer
 from goco_mpi.config.reading import parse_config
-from goco_mpi.errors import GocoError, RunError
+from goco_mpi.errors import GocoError, InputError, RunError
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
+STUDIES = GOCO, UNCODED, ALLREDUCE
 SCENARIOS, SEEDS, SEED_OF_CHOICE = ("one:10", "stalls:0.03:0.07", "calm"), (0, 1, 2), 3
 RATES, MOMENTA = (0.1, 0.2, 0.4, 0.8), (0.0, 0.7, 0.9)
+RATES_OF_ADAM = 0.001, 0.002, 0.004, 0.008
 SLACK, SAFE_PART = 0.01, 0.9
 WARM, WITH_IMPORTS = "whole job", "with imports, first seed"
 SIMULATED: tuple[dict[str, Any], ...] = (
@@ -49,23 +53,27 @@ def measure(setup: Setup) -> Iterator[Row]:
     """Make the runs that the file lacks, and yield a row for each scenario and way."""
     fashion.write_arrays(folder := (setup.folder or workload_data.FOLDER) / "fashion-mnist")
     scenarios, seeds = SCENARIOS if setup.scenarios == Setup.scenarios else setup.scenarios, setup.seeds or SEEDS
-    kept = Kept(setup.results.with_name("network_study.json") if setup.results == Setup.results else setup.results)
+    if setup.model not in (Setup.model, "cnn"):
+        raise InputError(f"network_study needs --model {Setup.model} or cnn. Got {setup.model}.")
+    is_cnn = setup.model == "cnn"
+    all_ways, name = (STUDIES, "cnn_study.json") if is_cnn else (WAYS, "network_study.json")
+    kept = Kept(setup.results.with_name(name) if setup.results == Setup.results else setup.results)
     os.environ["PYTHONDONTWRITEBYTECODE"] = ""  # the first launch compiles PyTorch, as an installation does
-    arguments = {"folder": str(folder)}
-    for way in (GOCO, UNCODED, ALLREDUCE):
+    arguments = {"folder": str(folder), "is_cnn": is_cnn}
+    for way in STUDIES:
         if way not in kept.values:
             kept.add({way: _chosen_rates(way, arguments, setup.n_ranks)})
     rates = {way: kept.values[ALLREDUCE if way == LOOP else way] for way in WAYS}
     for scenario in scenarios:
         cases = [Case(WARM, "Fashion-MNIST", setup.n_ranks, scenario, seed, "") for seed in seeds]
-        launches = [(case, WAYS[:: -1 if case.seed % 2 else 1]) for case in cases]
+        launches = [(case, all_ways[:: -1 if case.seed % 2 else 1]) for case in cases]
         if scenario == SCENARIOS[0]:
             launches += [(cases[0]._replace(job=WITH_IMPORTS), (way,)) for way in (GOCO, ALLREDUCE)]
         for case, ways in launches:
             if missing := {_key(case, way): way for way in ways if _key(case, way) not in kept.values}:
                 tables = {way: fashion.experiment(way, case.seed, arguments, rates[way]) for way in missing.values()}
                 kept.add(dict(zip(missing, _launch(setup, case, tables), strict=True)))
-        yield from (_row(kept.values, cases, way, rates[way]) for way in WAYS)
+        yield from (_row(kept.values, cases, way, rates[way]) for way in all_ways)
 
 
 class Kept:
@@ -106,7 +114,8 @@ def _chosen_rates(way: str, arguments: dict[str, Any], n_ranks: int) -> dict[str
             return sum(simulate_in_time(config, n_ranks).outcome.test_score or 0.0 for config in configs)
         return 0.0
 
-    best_first = sorted(itertools.product(RATES, MOMENTA), key=lambda pair: -accuracy(*pair))
+    pairs = itertools.product(RATES_OF_ADAM, [0.0]) if arguments["is_cnn"] else itertools.product(RATES, MOMENTA)
+    best_first = sorted(pairs, key=lambda pair: -accuracy(*pair))
     rate, momentum = next((a, b) for a, b in best_first if accuracy(2.0 * a, b) >= SAFE_PART * accuracy(a, b))
     return {"learning_rate": rate, "momentum": momentum}
 

@@ -1,4 +1,4 @@
-"""A network for Fashion-MNIST at 14 by 14 pixels, as ``model.kind``, and the experiment of each way to train it."""
+"""Networks for Fashion-MNIST at 14 by 14 pixels, as ``model.kind``, and the experiment of each way to train them."""
 
 import gzip
 from pathlib import Path
@@ -62,10 +62,25 @@ def network(seed: int) -> Any:
     return torch.nn.Sequential(torch.nn.Linear(196, 64), torch.nn.ReLU(), torch.nn.Linear(64, 10))
 
 
-def build(seed: int, folder: str, validates: bool = False) -> Classifier:
-    """Return the network with its data."""
+def cnn(seed: int) -> Any:
+    """Return a convolutional module with 1,015,370 parameters."""
+    import torch
+    from torch import nn
+
+    torch.manual_seed(seed)
+    convolutions = nn.Conv2d(1, 16, 3, padding=1), nn.ReLU(), nn.MaxPool2d(2), nn.Conv2d(16, 32, 3, padding=1)
+    head = nn.ReLU(), nn.Flatten(), nn.Linear(32 * 7 * 7, 640), nn.ReLU(), nn.Linear(640, 10)
+    return nn.Sequential(nn.Unflatten(1, (1, 14, 14)), *convolutions, *head)
+
+
+def build(seed: int, folder: str, validates: bool = False, is_cnn: bool = False) -> Classifier:
+    """Return the dense network with its data, or the CNN with AdamW and clipping."""
+    import torch
+
     from goco_mpi.torch import Classifier
 
+    if is_cnn:
+        return Classifier(cnn(seed), *datasets(folder, validates), optimizer=torch.optim.AdamW, clip=1.0)
     return Classifier(network(seed), *datasets(folder, validates))
 
 

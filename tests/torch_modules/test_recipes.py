@@ -175,6 +175,27 @@ def test_train_takes_a_module_as_an_object():
     np.testing.assert_allclose(parameters_to_vector(module.parameters()).detach(), expected, atol=2e-5)
 
 
+@pytest.mark.mpi(min_size=3)
+def test_with_targets_a_rank_loads_few_rows_of_other_shards(session):
+    loaded = set()
+
+    class Files:
+        targets = np.arange(30_000) % 3
+
+        def __len__(self):
+            return len(self.targets)
+
+        def __getitem__(self, row):
+            loaded.add(row)
+            return INPUTS[row % 96], self.targets[row]
+
+    keys = {"rounds": 2, "method": {"kind": "allreduce", "batch_size": 500}}
+    data = {"partition": "in_order", "shards": session.size}
+    goco_mpi.train(keys | {"data": data}, model=goco.Classifier(network(), Files(), optimizer=SGD))
+    of_shards = np.bincount(np.array(list(loaded)) * session.size // 30_000, minlength=session.size)
+    assert len(loaded) - of_shards.max() <= 1100 < of_shards.max()
+
+
 def padded(items):
     tokens = [item["tokens"] for item in items]
     return pad_sequence(tokens, batch_first=True), pad_sequence(tokens, batch_first=True, padding_value=-100)
