@@ -4,7 +4,7 @@ Gossip has the messages, the gain and the second moments of a loop with ``method
 """
 
 from collections.abc import Sequence
-from typing import Any, override
+from typing import TYPE_CHECKING, Any, override
 
 import numpy as np
 import torch
@@ -16,9 +16,11 @@ from goco_mpi.core.methods.allreduce import Allreduce
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.own_rows import OptimizerState
 from goco_mpi.torch.parameter_gossip import ParameterGossip
-from goco_mpi.torch.recipe import Steps
 from goco_mpi.torch.second_moments import SecondMoments
 from goco_mpi.torch.step_gain import StepGain
+
+if TYPE_CHECKING:
+    from goco_mpi.torch.recipe import Steps
 
 
 class OptimizerGossip(ParameterGossip):

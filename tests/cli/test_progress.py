@@ -26,7 +26,7 @@ def test_rank_0_shows_the_rounds_unless_quiet(worker, quiet, n_lines, monkeypatc
     now = 100.0
     monkeypatch.setattr(progress.time, "monotonic", lambda: now)
     context = SimpleNamespace(worker=worker, n_workers=4)
-    rank = SimpleNamespace(context=context, n_rounds=50, round=0, path=lambda: None)
+    rank = SimpleNamespace(context=context, n_rounds=50, round=0, path=lambda: None, test_score=None)
     with progress.Progress(quiet) as shown:
         shown.start(rank)
         now, rank.round = 120.0, 10

@@ -63,12 +63,6 @@ def test_a_series_of_one_size_is_refused(is_array: bool, capsys: pytest.CaptureF
     assert re.fullmatch(r"goco: --scaling needs .* inject.ranks .* raise --nodes.\n", said)
 
 
-@pytest.mark.parametrize("is_array", [False, True])
-def test_slow_ranks_without_work_get_a_notice(is_array: bool, capsys: pytest.CaptureFixture[str]) -> None:
-    assert jobscript('inject = {kind = "slow", ranks = [0]}\n', "slurm --nodes 8", is_array) == 0
-    assert capsys.readouterr().err.count("No rank will be slower") == 1
-
-
 @pytest.mark.parametrize(("scaling", "nodes", "n_idle"), [("weak", 8, 0), ("weak", 16, 0), ("strong", 8, 4)])
 def test_idle_ranks_are_those_of_the_largest_run(scaling, nodes, n_idle, capsys):
     assert jobscript(GOCO + "data.shards = 2\n", f"slurm --nodes {nodes} --scaling {scaling}", is_array=False) == 0

@@ -80,7 +80,7 @@ def test_a_record_is_not_mixed_with_experiments_nor_replaced(recorded: tuple[Pat
         from goco_mpi.cli import report
 
         options = {"runs": [out, out.parent], "gap": 0.01, "reference": None, "timeline": None, "html": None}
-        options |= {"round": None, "base": [], "coefficients": None}
+        options |= {"round": None, "base": [], "coefficients": None, "panels": None}
         report.run(
             type(
                 "Options",

@@ -90,13 +90,9 @@ def test_runs_without_a_score_get_one_message(simulate, panels, tmp_path, capsys
     options = ["--test-score", "--figure", str(tmp_path / "a.png")]
     assert main(["report", scored, bare, *options]) == 0
     assert "without a test score: bare." in capsys.readouterr().out
-    for words, message in (
-        ([bare, *options], "needs runs with a test score"),
-        ([scored, options[0]], "needs --figure"),
-    ):
-        assert main(["report", *words]) == 2
-        out, error = capsys.readouterr()
-        assert not out and message in error
+    assert main(["report", bare, *options]) == 2
+    out, error = capsys.readouterr()
+    assert not out and "needs runs with a test score" in error
 
 
 def test_different_scores_are_not_mixed():

@@ -46,4 +46,5 @@ def test_mpi_has_no_circle_even_for_type_checkers():
 
 def test_only_a_documented_import_path_makes_a_circle():
     circles = circles_of(import_graph(MODULES, with_types=False))
-    assert circles == [{"goco_mpi.core.methods.base", "goco_mpi.core.methods.goco"}]  # both must have `Descent`
+    # Both base and goco must have `Descent`, and goco needs own_momentum.
+    assert circles == [{f"goco_mpi.core.methods.{name}" for name in ("base", "goco", "own_momentum")}]

@@ -54,6 +54,7 @@ def rank_with(**changes: Any) -> Any:
     return SimpleNamespace(
         **{
             "round": 3,
+            "context": SimpleNamespace(local=None),
             "loss_part": lambda: float(params.sum()),
             "counts": SimpleNamespace(wait_s=0.25),
             "gradient_counts": GradientCounts(2, 1, 4),

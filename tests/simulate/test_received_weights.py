@@ -106,7 +106,8 @@ def test_a_slow_rank_that_keeps_up_misleads_only_stated_rates(experiment):
     assert distance(observed.x) < 0.001
     assert distance(result.x) > 0.03
     assert not result.success
-    assert "rank 1 counted in 100 % of the rounds, but the weights assumed 10 %" in result.message
+    assert "set method.rates = 'recent'" in result.message
+    assert "inject.work_s" not in result.message  # a simulation has no real time that could be to blame
 
 
 def test_rounds_in_lockstep_keep_the_stated_rates(experiment):
