@@ -156,7 +156,7 @@ def _curve_of_loop(
             saved |= dict(arrays)
     steps = sorted(saved, key=int)
     times_s = [median(own["steps"][step] for own in notes if step in own["steps"]) for step in steps]
-    return times_s, [right / n_rows for right, n_rows in (model.score(saved[step], slice(None)) for step in steps)]
+    return times_s, [right / n_rows for right, n_rows, _ in (model.score(saved[step], slice(None)) for step in steps)]
 
 
 def _row(results: dict[str, Any], cases: Sequence[Case], way: str, rates: dict[str, float]) -> Row:

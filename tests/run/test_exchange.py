@@ -282,15 +282,17 @@ def test_messages_to_a_frozen_rank_do_not_block_the_others(session: Session) -> 
     gossip = Gossip(session, near, 1e-3, n_params=100)
     directory = Path(session.comm.bcast(tempfile.mkdtemp() if session.rank == 0 else None))
     guard = time.monotonic() + LIMIT_S
-    round_ = 0
+    round_ = heard_round = 0
     session.barrier()
     if session.rank == 0:
-        while len(list(directory.iterdir())) < session.size - 1 and time.monotonic() < guard:
+        while len(list(directory.iterdir())) < session.size - 1:  # a failure of the others ends the job
             time.sleep(0.01)
     else:
         others = [neighbor.receive for neighbor in gossip.transport.neighbors if neighbor.rank > 0]
         # Far more messages than MPI can buffer, and then more until those of all other ranks have arrived.
         while round_ <= 20000 or any(channel.newest_round < 20000 for channel in others):
+            if (oldest_round := min(channel.newest_round for channel in others)) > heard_round:
+                heard_round, guard = oldest_round, time.monotonic() + LIMIT_S  # slow ranks are not blocked
             assert time.monotonic() < guard, [channel.newest_round for channel in others]
             gossip.send(round_, np.full(100, float(round_)))
             gossip.wait(round_)

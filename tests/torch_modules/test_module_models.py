@@ -127,7 +127,7 @@ def test_only_layers_that_use_other_rows_mix_them(layer, mixes_rows):
 
 
 def mean_measures(model, n_rows):
-    total, count = model.score(model.x0, slice(None))
+    total, count, _ = model.score(model.x0, slice(None))
     return model.loss(model.x0, np.arange(n_rows), np.full(n_rows, 1 / n_rows)), total / count
 
 
@@ -231,7 +231,7 @@ def test_parts_of_the_test_rows_add_up_to_all():
     is_right = module(inputs).argmax(dim=1) == labels
     model = goco.Classifier(module, dataset := TensorDataset(inputs, labels), dataset)
     for part in (slice(0, None, 3), slice(2, None, 3), slice(60, None, 64)):
-        assert model.score(model.x0, part) == (is_right[part].sum(), len(is_right[part]))
+        assert model.score(model.x0, part)[:2] == (is_right[part].sum(), len(is_right[part]))
 
 
 def test_subset_has_the_listed_targets_of_its_rows():
