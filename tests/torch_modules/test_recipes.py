@@ -99,8 +99,11 @@ def test_messages_have_four_bytes_for_a_parameter(kind):
     model = goco.Regressor(
         nn.Linear(100_000, 1), TensorDataset(torch.zeros(16, 100_000), torch.ones(16)), optimizer=SGD
     )
-    result = goco_mpi.simulate({"rounds": 1, "method": {"kind": kind}}, 2, model=model, time=True)
-    assert result.history[-1]["bytes_sent"] == pytest.approx(400_000, rel=0.03)
+    one, three = (
+        goco_mpi.simulate({"rounds": rounds, "method": {"kind": kind}}, 2, model=model, time=True).history[-1]
+        for rounds in (1, 3)
+    )
+    assert three["bytes_sent"] - one["bytes_sent"] == pytest.approx(2 * 400_000, rel=0.03)
 
 
 @pytest.mark.parametrize(

@@ -342,9 +342,9 @@ def test_with_delayed_counts_each_epoch_gets_a_batch():
 
 
 @pytest.mark.parametrize("shards", ["random", "in_order"])
-def test_indices_are_all_samples_that_a_rank_draws(shards):
+def test_indices_have_both_copies_of_each_sample(shards):
     samplers = [Sampler(range(41), shards=shards) for _ in range(4)]
     for rank, one in enumerate(samplers):
         one.attach(rank, 4, "aabb")
     assert np.bincount(np.concatenate([one.indices for one in samplers])).tolist() == [2] * 41
-    assert [sorted(set(one)) for one in samplers] == [one.indices for one in samplers]
+    assert all(set(one) < set(one.indices) for one in samplers)  # it draws from the rest if their owner is slow
