@@ -83,7 +83,7 @@ def _had_short_max_age(tables: Tables) -> bool:
     """Return whether 0.6.0 gave a model of the user the limit of 2 rounds, which only GOCO with replicas got."""
     placement = tables.get("placement", {})
     has_replicas = placement.get("replication") != 1 and placement.get("kind") != "uncoded"
-    return has_replicas and tables.get("method", {}).get("kind", "goco") == "goco"
+    return bool(has_replicas and tables.get("method", {}).get("kind", "goco") == "goco")
 
 
 def has_plain_rates(recorded: Mapping[str, Any]) -> bool:
