@@ -5,6 +5,7 @@ import time
 from typing import Any
 
 from goco_mpi.core.own_rows import OwnRows
+from goco_mpi.errors import GocoError
 from goco_mpi.exact_sums.rules.sum_rounds import SumRounds
 from goco_mpi.mpi.output import StatusFile
 from goco_mpi.protocol.observed_rounds import Rounds
@@ -55,7 +56,10 @@ def _measures(rank: Rounds) -> dict[str, float]:
     local = rank.context.local
     if not isinstance(local, OwnRows):
         return {"loss": part} if math.isfinite(part := rank.loss_part()) else {}
-    scores, n_rows, _ = local.test_sums(rank.params)
+    try:
+        scores, n_rows, _ = local.test_sums(rank.params)
+    except GocoError, MemoryError:  # the evaluation reports it, after the training is saved
+        scores, n_rows = 0.0, 0
     rank.test_score = scores / n_rows if n_rows else None
     found = {"loss": local.sampled_loss(rank.params), "scores": scores, "test_rows": n_rows}
     return {name: value for name, value in found.items() if math.isfinite(value)}
