@@ -72,7 +72,8 @@ def test_watch_follows_a_job_to_its_end(
         job.kill()
     printed = capsys.readouterr().out.splitlines()
     assert any("of 1000000" in text and "rounds/s" in text and "left" in text for text in printed)
-    assert printed[-4].startswith("stopped in round")
+    assert printed[-5].startswith("stopped in round")
+    assert printed[-4].startswith("in effect: ")
     assert printed[-3].startswith("The whole job took")
     assert printed[-2] == f"record in {out}"
     assert printed[-1].endswith("Continue it by goco run --resume.")
