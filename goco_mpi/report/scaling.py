@@ -248,7 +248,7 @@ def _lines(timed: Sequence[StudyRun], weak: bool) -> list[Line]:
 
 def _variant_names(paths: Sequence[Path]) -> dict[str, str]:
     """Return the names that sweeps have given their runs, by the name of the directory of a run."""
-    names = {}
+    names: dict[str, str] = {}
     for path in paths:
         with contextlib.suppress(OSError, ValueError, KeyError, csv.Error), (path / RESULTS).open(newline="") as file:
             names |= {

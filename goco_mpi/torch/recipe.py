@@ -89,7 +89,7 @@ class Recipe:
             for name, value in sorted(group.items())
             if isinstance(value, int | float | tuple) and name in usual and value != usual[name].default
         ]
-        schedule = self.schedule and getattr(self.schedule, "__name__", "")
+        schedule = None if self.schedule is None else getattr(self.schedule, "__name__", "")
         return zlib.crc32(repr([type(optimizer).__name__, groups, schedule, self.clip, self.is_plain]).encode())
 
     def method(self, layout: Layout, guard: Guard) -> Method[Any]:
@@ -251,8 +251,10 @@ def _settings(optimizer: torch.optim.Optimizer) -> Settings:
 
 def _converted(value: Any, to_tensors: bool) -> Any:
     """Return containers with arrays in place of their tensors, or the reverse. Both share their memory."""
-    if isinstance(value, np.ndarray if to_tensors else torch.Tensor):
-        return torch.from_numpy(value) if to_tensors else value.detach().numpy()
+    if to_tensors and isinstance(value, np.ndarray):
+        return torch.from_numpy(value)
+    if not to_tensors and isinstance(value, torch.Tensor):
+        return value.detach().numpy()
     if isinstance(value, dict):
         return {name: _converted(one, to_tensors) for name, one in value.items()}
     if type(value) in (list, tuple):
