@@ -229,7 +229,7 @@ class Simulation:
     @functools.cached_property
     def _message_bytes(self) -> int:
         size = self.layout.message_size(self.layout.context(0, self.local_objectives[0]))
-        return (size + self.layout.header_size) * np.dtype(self.layout.method.number_type).itemsize
+        return (size + self.layout.header_size) * int(np.dtype(self.layout.method.number_type).itemsize)
 
     @property
     def contexts(self) -> list[WorkerContext]:
