@@ -4,12 +4,12 @@ All simulated ranks share one module and one optimizer. So a rank keeps its stat
 the optimizer borrows for a step.
 """
 
+import contextlib
 import inspect
 import itertools
 import warnings
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from goco_mpi.config.layout import Layout
     from goco_mpi.core.methods import Method
 
-type Guard = Callable[[str], AbstractContextManager[None]]
+type Guard = Callable[[str], contextlib.AbstractContextManager[None]]
 """Turns an error of the user's code in the named call into one line."""
 type Settings = list[dict[str, Any]]
 """Entries of each group of an optimizer."""
@@ -168,18 +168,30 @@ class Steps:
         for parameter, own in zip(self.recipe.parameters, state.of_parameters, strict=True):
             self.optimizer.state[parameter] = _converted(own, to_tensors=True)
 
-    def set_gradient(self, state: OptimizerState, vector: Array) -> None:
-        """Give the module the parameters of a rank, and a gradient, which is clipped."""
-        for parameter, own, gradient in zip(
-            self.recipe.parameters, self._parts(state.params), self._parts(vector), strict=True
-        ):
-            parameter.detach().copy_(own)
-            parameter.grad = gradient if parameter.is_contiguous() else torch.empty_like(parameter).copy_(gradient)
-        if self.recipe.clip is not None:
-            torch.nn.utils.clip_grad_norm_(self.recipe.parameters, self.recipe.clip)
+    @contextlib.contextmanager
+    def prepared(self, state: OptimizerState, gradient: Array) -> Iterator[None]:
+        """Return the context of a `step`, in which the module has a rank's parameters and its clipped gradient.
+
+        The parameters are views of the state, so that a step needs no copy.
+        """
+        parameters, views = self.recipe.parameters, self._parts(state.params)
+        before = [one.data for one in parameters]
+        try:
+            for parameter, view, part in zip(parameters, views, self._parts(gradient), strict=True):
+                parameter.data = view if parameter.is_contiguous() else parameter.data.copy_(view)
+                parameter.grad = part if parameter.is_contiguous() else torch.empty_like(parameter).copy_(part)
+            if self.recipe.clip is not None:
+                torch.nn.utils.clip_grad_norm_(parameters, self.recipe.clip)
+            yield
+            for parameter, view in zip(parameters, views, strict=True):
+                if parameter.data_ptr() != view.data_ptr():  # it has another layout, or the optimizer has replaced it
+                    view.copy_(parameter.data)
+        finally:
+            for parameter, data in zip(parameters, before, strict=True):
+                parameter.data, parameter.grad = data, None
 
     def step(self, state: OptimizerState, step_size: float, round_: int, gain: StepGain | None = None) -> None:
-        """Take the step of a round after `set_gradient`, and write its result into the state."""
+        """Take the step of a round, inside `prepared`."""
         self.borrow(state)
         optimizer, replaced = self.optimizer, []
         with self._guard("optimizer or schedule"):
@@ -194,9 +206,6 @@ class Steps:
             optimizer.step()
         state.of_groups = [now | before for now, before in zip(_settings(optimizer), replaced, strict=True)]
         state.of_parameters = self._arrays_of(optimizer)
-        for parameter, own in zip(self.recipe.parameters, self._parts(state.params), strict=True):
-            own.copy_(parameter.detach())
-            parameter.grad = None
 
     def _changes(self, round_: int) -> Sequence[dict[str, Any]]:
         if self._later is None:

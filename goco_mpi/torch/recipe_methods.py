@@ -48,9 +48,9 @@ class OptimizerGossip(ParameterGossip):
         if gradient is None:
             self._gain.take_sample(is_late=True)
         else:
-            self._steps.set_gradient(state, gradient.vector)
-            self._gain.take_sample(is_late=round_ != state.round + 1)
-            self._steps.step(state, step_size, round_, self._gain)
+            with self._steps.prepared(state, gradient.vector):
+                self._gain.take_sample(is_late=round_ != state.round + 1)
+                self._steps.step(state, step_size, round_, self._gain)
         state.round = round_
         super().send(state, gradient, step_size, round_, out)
 
@@ -91,8 +91,8 @@ class OptimizerAllreduce(Allreduce[OptimizerState]):
 
     @override
     def advance(self, state: OptimizerState, mean: Array, step_size: float) -> None:
-        self._steps.set_gradient(state, mean.copy())  # simulated ranks share the mean, and clipping changes it
-        self._steps.step(state, step_size, state.round)
+        with self._steps.prepared(state, mean.copy()):  # simulated ranks share the mean, and clipping changes it
+            self._steps.step(state, step_size, state.round)
 
     @override
     def result(self, state: OptimizerState) -> Array:

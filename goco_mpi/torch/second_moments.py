@@ -46,8 +46,8 @@ class SecondMoments:
     def mix(self, message: torch.Tensor, weight: float) -> None:
         """Move this rank's moments by a weight towards those in a message."""
         for moments, part in self._slices(message):
-            theirs = part.to(moments)
-            moments.lerp_(torch.where(theirs.isfinite(), theirs, moments), weight)
+            if (theirs := part.to(moments)).sum(dtype=torch.float32).isfinite():
+                moments.lerp_(theirs, weight)
 
     def _slices(self, message: torch.Tensor) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         number = int(message[0])

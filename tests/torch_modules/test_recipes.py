@@ -76,6 +76,30 @@ def test_steps_are_those_of_a_pytorch_loop(recipe, kind, ranks):
     np.testing.assert_allclose(parameters_to_vector(model.module.parameters()).detach(), result.x, atol=1e-7)
 
 
+class Replacing(torch.optim.Optimizer):
+    """Gives the parameters new tensors, as some published optimizers do."""
+
+    def __init__(self, parameters):
+        super().__init__(parameters, {"lr": 0.1})
+
+    def step(self):
+        for parameter in self.param_groups[0]["params"]:
+            parameter.data = parameter.data - self.param_groups[0]["lr"] * parameter.grad
+
+
+def transposed_network():
+    module = network()
+    module[0].weight.data = module[0].weight.data.T.contiguous().T
+    return module
+
+
+@pytest.mark.parametrize(("create", "optimizer"), [(network, Replacing), (transposed_network, AdamW)])
+def test_steps_that_are_not_in_the_memory_of_the_state_count(create, optimizer):
+    expected = trained_by_pytorch(network(), optimizer, None)
+    model = goco.Classifier(create(), DATASET, optimizer=optimizer, clip=0.2)
+    np.testing.assert_allclose(goco_mpi.simulate({"rounds": 50}, 1, model=model).x, expected, atol=2e-5)
+
+
 def test_plain_gossip_keeps_one_optimizer_for_each_rank():
     modules = [network() for _ in range(3)]
     optimizers = [AdamW(module.parameters(), 0.02) for module in modules]
@@ -160,7 +184,8 @@ def test_a_run_with_adam_resumes_and_replays(tmp_path, mpiexec, kind):
         keys + f'method.kind = "{kind}"\ninject = {{kind = "slow", ranks = [1], factor = 2}}'
     )
     for more in ([], ["--resume", *settings("rounds=80")]):
-        command(tmp_path, "run", "e.toml", *more, launcher=[*mpiexec, "-n", "2"], code=WITH_RESULT)
+        launch = {"launcher": [*mpiexec, "-n", "2"], "PYTHONPATH": ""}  # that of the tests would freeze all objects
+        assert "leaked" not in command(tmp_path, "run", "e.toml", *more, code=WITH_RESULT, **launch)
     result = json.loads((tmp_path / "runs/e/run.json").read_text())["result"]
     assert result["resumed_from"] is not None
     assert result["in_effect"].items() >= {"optimizer": "AdamW", "learning_rate": 0.02, "clip": 1.0}.items()
