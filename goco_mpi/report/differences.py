@@ -18,7 +18,7 @@ KEYS_OF = {
 }
 """The keys that a setting in effect replaces. It takes the name of the first."""
 IF_ABSENT = {"method.momentum": 0.0, "optimizer": "none", "schedule": "none", "clip": "none"}
-"""What holds for a run without these settings. Other keys that it lacks belong to a method that it does not have."""
+"""Default values for the comparison. Other keys that a run lacks belong to a method that it does not have."""
 MAX_NAMES, MAX_VALUES = 3, 6
 
 

@@ -94,7 +94,8 @@ def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, meet_oth
         return
     if is_command:  # Python's last collections would take longer than the evaluation, and the job waits for each rank
         flush_files()
-        gc.freeze()
+        if "triton" not in sys.modules:  # which PyTorch's optimizers load; it would report frozen objects as leaks
+            gc.freeze()
     if has_whole_job:  # no thread of Python runs during the finalize
         # A program may still have to run the `atexit` functions from before its import of goco_mpi.
         limit_s = min(one.limit_s(Phase.EXIT if is_command else Phase.SET_UP) for one in groups)
