@@ -9,7 +9,7 @@ PINNED := $(shell cat .python-version)
 PYTHON := $(shell python3 -c 'import sys; sys.exit(sys.version_info[1] <= $(PINNED:3.%=%))' 2>/dev/null \
   && python$(PINNED) -c '' 2>/dev/null && echo python$(PINNED) || echo python3)
 endif
-NP ?= 8
+NP ?= 4
 RANKS ?= 64
 EXTRA ?= mpich
 VENV ?= .venv
@@ -66,7 +66,7 @@ $(READY): $(INSTALLED)
 
 setup: $(READY)  ## create .venv with goco, an MPI and all tools
 
-run: $(INSTALLED)  ## train on real data with one rank ten times slower, and compare (NP=8)
+run: $(INSTALLED)  ## train a network beside a slow rank, by GOCO and by an allreduce (NP=4)
 	@$(BIN)/python examples/demo.py --mpiexec '$(MPIEXEC)' -n $(NP)
 
 # Run one test worker per core, up to 8.

@@ -1,149 +1,81 @@
-"""Train the same model by allreduce, GOCO, exact GOCO and the default method, with one rank ten times slower.
+"""Train a small network beside a slow rank, by an allreduce and by GOCO.
 
-    python examples/demo.py --mpiexec mpiexec -n 8
+    python examples/demo.py --mpiexec mpiexec -n 4
 
-The allreduce is the default method without copies: the same L-BFGS and preconditioner, in sums that wait for all ranks.
-GOCO runs with momentum and a preconditioner, which are our additions to the paper's method.
-Gradients sleep for most of their time, so that ranks on few cores behave like nodes. All times include the
-preconditioner. A pass for a Hessian lasts longer by its cost, and a gradient of GOCO by its number of copies.
+Nothing sleeps: the slow rank computes each gradient ten times. Both methods draw the same number of rows per round.
+Ranks that share cores gain less from GOCO, as the ranks of an allreduce leave their cores to the slow one.
 """
 
 import argparse
 import math
 import subprocess
 import sys
-import time
 from pathlib import Path
-
-import numpy as np
-from rich.progress import BarColumn, Progress, TextColumn
 
 from goco_mpi.config.reading import read_config
 from goco_mpi.errors import POOR_RESULT, GocoError
-from goco_mpi.pieces.piece_holders import default_n_pieces
-from goco_mpi.record import status_files
 from goco_mpi.record.run_directory import RunRecord, read_run
-from goco_mpi.report.console import UNKNOWN, print_table
-from goco_mpi.report.curves import cost_to, percent
-from goco_mpi.report.run_report import median_rate
-from goco_mpi.simulate.simulated_rounds import Simulation
+from goco_mpi.report.console import print_table
 
-HERE = Path(__file__).resolve().parent
-REPORTED_GAP = 0.001
-TOLERANCE = 1e-5
-"""That of the three methods that reach the optimum."""
-PADDING = 8.0
-"""Shortest time of a gradient, as a multiple of the processor time of a round on all ranks."""
-TIMED_ROUNDS = 20
-LINES = {
-    "allreduce (waits)": "#0072b2",
-    "GOCO": "#d55e00",
-    "exact GOCO": "#cc79a7",
-    "exact sum (default)": "#009e73",
-}
-"""Label and color of each variant."""
-LEAST_ERROR = 1e-12
+EXPERIMENT = Path(__file__).resolve().with_suffix(".toml")
+SLACK = 0.02
+"""The target is the final accuracy of the allreduce, minus this."""
 
 
-def variants(experiment: Path, n_ranks: int) -> dict[str, list[str]]:
-    """Return the settings of each run. On a slow processor gradients last longer than the experiment says."""
-    config = read_config(experiment, [f"rounds={TIMED_ROUNDS}"], quiet=True)
-    simulation = Simulation(config, n_ranks)
-    began_s = time.thread_time()
-    simulation.run(lambda round_, stacked_params: True)
-    work_s = max(config.inject.work_s, PADDING * (time.thread_time() - began_s) / TIMED_ROUNDS)
-    one_copy = f"inject.work_s={work_s / simulation.layout.placement.replication.mean()}"
-    exact = [one_copy, f"method.tolerance={TOLERANCE}"]
+def variants() -> dict[str, list[str]]:
+    """Return the settings of each run. A rank of GOCO holds twice the shards, so it draws half the rows from each."""
+    allreduce = ["method.kind=allreduce", f"method.batch_size={2 * read_config(EXPERIMENT).method.batch_size}"]
     return {
-        "allreduce": [*exact, "method.kind=lbfgs", "placement.replication=1"],
-        "goco": [f"inject.work_s={work_s}"],
-        "exact_goco": [*exact, "method.kind=goco_exact"],
-        "exact_sum": [*exact, "method.kind=lbfgs", f"data.shards={default_n_pieces(n_ranks)}"],
+        "allreduce": allreduce,
+        "GOCO": [],
+        "allreduce without a slow rank": [*allreduce, "model.arguments={slowness=1}"],
     }
 
 
-def follow(process: subprocess.Popen[bytes], out: Path, bars: Progress) -> None:
-    """Show the rounds of a run until it ends."""
-    task = bars.add_task(out.name.replace("_", " "), total=None, state="starts")
-    while process.poll() is None:
-        status = status_files.read(status_files.directory_of(out))
-        if status is not None and status.ranks:
-            round_, last = max(rank.values["round"] for rank in status.ranks.values()), status.job["rounds"]
-            bars.update(task, total=last, completed=round_, state=f"round {round_}")
-        time.sleep(0.1)
-    bars.update(task, total=1, completed=1, state="ended")
+def seconds_to(run: RunRecord, accuracy: float) -> float:
+    """Return the time of the first recorded round with an accuracy."""
+    return min(run.history["wall_s"][run.history["test_score"] >= accuracy], default=math.inf)
 
 
-def print_comparison(runs: list[RunRecord]) -> None:
-    """Print one row for each run, with its speed relative to the first."""
-    times_s = [cost_to(run.history, "wall_s", REPORTED_GAP) for run in runs]
+def print_comparison(runs: dict[str, RunRecord]) -> None:
+    """Print one row for each run."""
+    target = runs["allreduce"].history["test_score"][-1] - SLACK
     rows = [
         [
-            label,
-            f"{time_s:.2f} s" if math.isfinite(time_s) else "not reached",
-            f"{times_s[0] / time_s:.1f}" if math.isfinite(times_s[0] + time_s) else UNKNOWN,
-            percent(median_rate(run, "wait_s")),
-            percent(run.run["result"]["suboptimality"]),
-            run.score_text or UNKNOWN,
+            name,
+            f"{time_s:.2f} s" if math.isfinite(time_s := seconds_to(run, target)) else "not reached",
+            f"{run.history['wall_s'][-1]:.2f} s",
+            f"{100 * run.history['test_score'][-1]:.1f} %",
         ]
-        for label, run, time_s in zip(LINES, runs, times_s, strict=True)
+        for name, run in runs.items()
     ]
-    titles = ["method", f"time to {percent(REPORTED_GAP)} error", "speed-up", "idle", "final error", "test score"]
-    print_table(titles, rows, n_texts=1)
-    print("The error is the distance of the loss from its optimum, relative to the start.")
-    print("Gradients are padded by sleep: the times show how the methods wait, not how fast they compute.")
-    print("Exact GOCO sends whole Hessians, and so only suits linear models of up to 1,000 parameters.")
-
-
-def draw(runs: list[RunRecord], path: Path) -> None:
-    """Draw the remaining error of the runs over their time."""
-    from matplotlib.figure import Figure
-
-    figure = Figure(figsize=(8.0, 4.5), layout="constrained")
-    axes = figure.subplots()
-    for run, (label, color) in zip(runs, LINES.items(), strict=True):
-        seconds, error = run.history["wall_s"], np.maximum(run.history["suboptimality"], LEAST_ERROR)
-        axes.semilogy(seconds, error, color=color, linewidth=2.0, label=label)
-    axes.set(
-        xlabel="seconds", ylabel="remaining error", title="One rank is ten times slower (gradients padded by sleep)"
-    )
-    axes.set_xlim(left=0.0)
-    figure.legend(frameon=False, loc="outside lower center", ncols=4)
-    axes.grid(alpha=0.3)
-    axes.spines[["top", "right"]].set_visible(False)
-    figure.savefig(path, dpi=120)
+    print_table(["method", f"to {100 * target:.1f} %", "all rounds", "test accuracy"], rows, n_texts=1)
+    print("All computing is real. The times leave out the start and the end of each job.")
 
 
 def main() -> None:
     """Run the comparison."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--mpiexec", default="mpiexec")
-    parser.add_argument("-n", type=int, default=8, help="ranks, at least 4")
+    parser.add_argument("-n", type=int, default=4, help="ranks, at least 2")
     parser.add_argument("--out", type=Path, default=Path("runs/demo"))
-    parser.add_argument("--experiment", type=Path, default=HERE / "demo.toml")
     options = parser.parse_args()
-    options.out.mkdir(parents=True, exist_ok=True)
+    if options.n < 2:
+        parser.error(f"-n must be at least 2, as one rank is slow. Got {options.n}.")
+    goco = [sys.executable, "-m", "goco_mpi"]
 
-    def launch(name: str, overrides: list[str], bars: Progress) -> Path:
-        out = options.out / name
-        settings = [word for override in overrides for word in ("--set", override)]
-        command = [*options.mpiexec.split(), "-n", str(options.n), sys.executable, "-m", "goco_mpi", "run"]
-        command += [str(options.experiment), *settings, "--out", str(out), "--force", "--quiet"]
-        with subprocess.Popen(command) as process:
-            follow(process, out, bars)
-        if process.returncode not in (0, POOR_RESULT):  # a biased baseline belongs in the comparison
-            sys.exit(process.returncode)  # goco has said why
-        return out
-
-    chosen = variants(options.experiment, options.n)
-    print(f"{options.n} ranks; rank 3 is ten times slower, the others are held up now and then", flush=True)
-    print("GOCO runs with momentum and a preconditioner, our additions to the paper's method", flush=True)
-    with Progress(TextColumn("{task.description:>13}"), BarColumn(), TextColumn("{task.fields[state]}")) as bars:
-        runs = [read_run(launch(name, overrides, bars)) for name, overrides in chosen.items()]
-    print()
-    print_comparison(runs)
-    draw(runs, figure := options.out / "loss.png")
-    print(f"The figure is {figure}. For your own data, follow docs/tutorial.md.")
+    print(f"A network learns handwritten digits on {options.n} ranks. Rank 1 is ten times slower.", flush=True)
+    outs = {}
+    for name, settings in variants().items():
+        print(f"  {name} ...", flush=True)
+        outs[name] = options.out / name.lower().replace(" ", "_")
+        words = ["run", EXPERIMENT, *(f"--set={one}" for one in settings), "--out", outs[name], "--force", "--quiet"]
+        code = subprocess.call([*options.mpiexec.split(), "-n", str(options.n), *goco, *words])
+        if code not in (0, POOR_RESULT):  # a busy machine can bias a run, which still belongs in the table
+            sys.exit(code)  # goco has said why
+    print_comparison({name: read_run(out) for name, out in outs.items()})
+    print(f"For a figure: goco report {outs['allreduce']} {outs['GOCO']} --test-score --figure digits.png")
+    print("For your own table, follow docs/first-job.md; for a PyTorch loop, docs/first-torch-job.md.")
 
 
 if __name__ == "__main__":

@@ -186,6 +186,9 @@ def test_run_and_simulate_are_reproducible(experiment: Path, capsys: pytest.Capt
 def test_run_equals_simulate_on_the_quickstart(mpiexec: list[str], tmp_path: Path) -> None:
     settings = []
     for setting in (
+        "model.l2=1e-3",
+        "model.refit=false",
+        "method.preconditioned=true",
         "inject.kind=bernoulli",
         "inject.probability=0.3",
         "inject.work_s=0",

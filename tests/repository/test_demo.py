@@ -1,68 +1,54 @@
-"""The demonstration of ``make run``, on a problem small enough for a test."""
+"""The demonstration of ``make run``."""
 
 import csv
 import json
 import os
+import runpy
 import subprocess
 import sys
 from pathlib import Path
 
+import numpy as np
 import pytest
+from scipy.optimize import approx_fprime
 
-DEMO = Path(__file__).resolve().parents[2] / "examples" / "demo.py"
-EXPERIMENT = """\
-seed = 1
-rounds = 30
-[data]
-source = "breast_cancer"
-shards = 8
-standardize = true
-[model]
-kind = "logistic"
-l2 = 1e-2
-[topology]
-kind = "complete"
-[method]
-preconditioned = false
-[inject]
-kind = "slow"
-ranks = [3]
-factor = 4.0
-work_s = 1e-3
-[record]
-every = 2
-optimum = true
-"""
+EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
+NAMES = "allreduce", "GOCO", "allreduce without a slow rank"
 
 
 @pytest.mark.medium
-def test_the_demo_runs_and_compares(mpiexec: list[str], tmp_path: Path) -> None:
-    pytest.importorskip("matplotlib")
-    (tmp_path / "small.toml").write_text(EXPERIMENT)
-    words = ["--mpiexec", " ".join(mpiexec), "-n", "4", "--out", "demo", "--experiment", "small.toml"]
+def test_the_demo_runs_and_compares(mpiexec, tmp_path):
     ended = subprocess.run(
-        [sys.executable, str(DEMO), *words],
+        [sys.executable, EXAMPLES / "demo.py", "--mpiexec", " ".join(mpiexec)],
         cwd=tmp_path,
         env={**os.environ, "OMP_NUM_THREADS": "1", "COLUMNS": "150"},
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=600,
     )
     assert ended.returncode == 0, ended.stdout + ended.stderr
-    names = ["allreduce", "goco", "exact_goco", "exact_sum"]
-    assert {path.name.removesuffix(".checkpoints") for path in (tmp_path / "demo").iterdir()} == {*names, "loss.png"}
     lines = ended.stdout.splitlines()
     rows = [[cell.strip() for cell in line.split("│")[1:-1]] for line in lines if line.startswith("│")]
-    assert max(map(len, lines)) <= 100
-    assert lines[-5].startswith("└")
-    assert "padded by sleep" in lines[-3]
-    for name, row in zip(names, rows, strict=True):
-        document = json.loads((tmp_path / "demo" / name / "run.json").read_text())
-        assert document["environment"]["n_ranks"] == 4
-        assert document["result"]["loss"] < document["result"]["loss_start"]
-        with (tmp_path / "demo" / name / "history.csv").open() as file:
-            reached = [one for one in csv.DictReader(file) if float(one["suboptimality"]) <= 1e-3]
-        assert row[1] == (f"{float(reached[0]['wall_s']):.2f} s" if reached else "not reached")
-        assert row[-1] == f"accuracy {100 * document['result']['test_score']:.1f} %"
-    assert [row[0] for row in rows] == ["allreduce (waits)", "GOCO", "exact GOCO", "exact sum (default)"]
-    assert rows[0][2] == "1.0"
+    target = None
+    for name, row in zip(NAMES, rows, strict=True):
+        out = tmp_path / "runs/demo" / name.lower().replace(" ", "_")
+        document = json.loads((out / "run.json").read_text())
+        score = document["result"]["test_score"]
+        assert score > 0.9
+        assert document["result"]["in_effect"]["rows_per_gradient"] == 256
+        target = target or score - 0.02
+        with (out / "history.csv").open() as file:
+            reached = [one for one in csv.DictReader(file) if float(one["test_score"]) >= target]
+        time = f"{float(reached[0]['wall_s']):.2f} s" if reached else "not reached"
+        assert (row[0], row[1], row[-1]) == (name, time, f"{100 * score:.1f} %")
+
+
+@pytest.mark.medium
+def test_the_gradient_of_the_network_is_the_slope_of_its_loss():
+    network = runpy.run_path(str(EXAMPLES / "demo_network.py"))["Network"](0, slowness=1)
+    rng = np.random.default_rng(0)
+    rows, weights, gradient = np.arange(20), rng.random(20), np.empty_like(network.x0)
+    network.gradient(network.x0, rows, weights, gradient, 0)
+    directions = rng.standard_normal((5, len(gradient)))
+    slopes = approx_fprime(np.zeros(5), lambda steps: network.loss(network.x0 + steps @ directions, rows, weights))
+    np.testing.assert_allclose(slopes, directions @ gradient, rtol=1e-4)
