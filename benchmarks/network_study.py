@@ -38,7 +38,7 @@ from goco_mpi.simulate.simulated_seconds import simulate_in_time
 STUDIES = GOCO, UNCODED, ALLREDUCE
 SCENARIOS, SEEDS, SEED_OF_CHOICE = ("one:10", "stalls:0.03:0.07", "calm"), (0, 1, 2), 3
 RATES, MOMENTA = (0.1, 0.2, 0.4, 0.8), (0.0, 0.7, 0.9)
-RATES_OF_ADAM = 0.001, 0.002, 0.004, 0.008
+RATES_OF_ADAM = 0.001, 0.002, 0.004
 SLACK, SAFE_PART = 0.01, 0.9
 WARM, WITH_IMPORTS = "whole job", "with imports, first seed"
 SIMULATED: tuple[dict[str, Any], ...] = (
@@ -100,16 +100,18 @@ def _key(case: Case, way: str) -> str:
 def _chosen_rates(way: str, arguments: dict[str, Any], n_ranks: int) -> dict[str, float]:
     """Return the learning rate and the momentum with the best final accuracy on the validation rows.
 
-    For gossip it is the sum of the accuracies in all of `SIMULATED`, as all scenarios get the same choice. Real ranks
-    are less stable than simulated ones, so twice the rate must still reach `SAFE_PART` of that accuracy.
+    For gossip it is the sum of the accuracies in all of `SIMULATED`, as all scenarios get the same choice. The CNN is
+    only tuned beside the slow node. Real ranks are less stable than simulated ones, so twice the rate must still reach
+    `SAFE_PART` of that accuracy.
     """
+    scenarios = SIMULATED[:1] if way == ALLREDUCE else SIMULATED[1:2] if arguments["is_cnn"] else SIMULATED
 
     @functools.cache
     def accuracy(rate: float, momentum: float) -> float:
         rates = {"learning_rate": rate, "momentum": momentum}
         tables = fashion.experiment(way, SEED_OF_CHOICE, arguments | {"validates": True}, rates)
         tables["record"] = {"every": fashion.ROUNDS}
-        configs = [parse_config(tables | {"inject": one}) for one in (SIMULATED[:1] if way == ALLREDUCE else SIMULATED)]
+        configs = [parse_config(tables | {"inject": one}) for one in scenarios]
         with contextlib.suppress(GocoError):  # it has diverged
             return sum(simulate_in_time(config, n_ranks).outcome.test_score or 0.0 for config in configs)
         return 0.0

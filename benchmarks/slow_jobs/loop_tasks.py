@@ -28,9 +28,9 @@ class Task(NamedTuple):
 class Transformer(nn.Module):  # type: ignore[misc]  # torch may have no types here
     """Predicts each next byte of a text."""
 
-    def __init__(self, width: int, n_layers: int) -> None:
+    def __init__(self, width: int, n_layers: int, length: int = LENGTH) -> None:
         super().__init__()
-        self.tokens, self.places = nn.Embedding(256, width), nn.Embedding(LENGTH, width)
+        self.tokens, self.places = nn.Embedding(256, width), nn.Embedding(length, width)
         self.layers = nn.ModuleList(
             nn.TransformerEncoderLayer(width, 4, 4 * width, 0.0, "gelu", batch_first=True, norm_first=True)
             for _ in range(n_layers)
@@ -38,10 +38,11 @@ class Transformer(nn.Module):  # type: ignore[misc]  # torch may have no types h
         self.last = nn.Sequential(nn.LayerNorm(width), nn.Linear(width, 256))
 
     def forward(self, tokens: torch.Tensor) -> torch.Tensor:
-        """Return logits of the shape (texts, 256, LENGTH)."""
-        states = self.tokens(tokens) + self.places(torch.arange(LENGTH))
+        """Return logits of the shape (texts, 256, length)."""
+        length = tokens.shape[1]
+        states = self.tokens(tokens) + self.places(torch.arange(length))
         for layer in self.layers:
-            states = layer(states, nn.Transformer.generate_square_subsequent_mask(LENGTH), is_causal=True)
+            states = layer(states, nn.Transformer.generate_square_subsequent_mask(length), is_causal=True)
         return self.last(states).transpose(1, 2)
 
 
