@@ -51,22 +51,22 @@ markdown_extensions:
 nav:
   - Guides:
       - index.md
+      - The first hour:
+          - A table on a laptop: tutorial.md
+          - From a file to a cluster job: first-job.md
+          - From a PyTorch loop to a cluster job: first-torch-job.md
+          - The size of a job: job-size.md
       - GOCO:
           - The idea and a round: gossip.md
           - In a PyTorch loop: torch-goco.md
           - A model of your own: own-model.md
           - Straggler and scaling studies: studies.md
-      - With a file:
-          - First run: tutorial.md
-          - First cluster job: first-job.md
-          - The size of a job: job-size.md
       - With arrays: arrays.md
       - With PyTorch: torch.md
       - When a node is slow or fails: slow-nodes.md
   - Look up:
       - Begin:
           - Install: installing.md
-          - Which entry and method?: which-method.md
           - Troubleshooting: troubleshooting.md
           - Examples: examples.md
       - Data:

@@ -71,7 +71,7 @@ FILES = {
 }
 """What pages take for granted: data and an experiment of the reader's own, and files of a site."""
 RECORDED = {
-    "docs/first-job.md": "goco init train.csv > job.toml; mpiexec -n 4 goco run job.toml --out runs/cluster --quiet",
+    "docs/first-job.md": "goco init customers.csv >job.toml; mpiexec -n 4 goco run job.toml --out runs/cluster --quiet",
 }
 """Pages that begin with a run that is there already."""
 MOST_LINES = 32
