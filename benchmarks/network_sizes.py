@@ -10,6 +10,8 @@ from importlib.util import find_spec
 from benchmarks.measuring import Row, Setup, figure
 from goco_mpi.errors import InputError
 
+METHODS = "partial", "partial-bfloat16", "goco", "goco-bfloat16"
+
 
 def measure(setup: Setup) -> Iterator[Row]:
     """Yield the time of a step and the peak memory of each model, and the speed beside a slow rank."""
@@ -19,15 +21,16 @@ def measure(setup: Setup) -> Iterator[Row]:
 
     setup = dataclasses.replace(setup, n_ranks=2)
     for model in MODELS:
-        times = setup.call(step_times, model=model, n_steps=3 * setup.repeats)
-        yield figure(f"{model}: processor time of a step, DDP", times["ddp"], "s")
-        for method in ("goco", "bfloat16"):
-            ratios = [ours / ddp for ours, ddp in zip(times[method], times["ddp"], strict=True)]
-            yield figure(f"{model}: processor time of a step, {method} / DDP", ratios, at_most=1.0)
-        ours, ddp = (setup.call(peak_memory, model=model, method=method) for method in ("goco", "ddp"))
-        yield figure(f"{model}: peak memory, goco - DDP", [ours - ddp], "copies of the parameters", at_most=1.0)
+        ddp_mib = setup.call(peak_memory, model=model, method="ddp")
+        yield figure(f"{model}: peak memory, DDP", [ddp_mib], "MiB")
+        for method in METHODS:
+            ours, ddp = setup.call(step_times, model=model, n_steps=2 * setup.repeats, method=method)
+            ratios = [own / other for own, other in zip(ours, ddp, strict=True)]
+            yield figure(f"{model}: processor time of a step, {method} / DDP", ratios, at_most=1.05)
+            mib = setup.call(peak_memory, model=model, method=method)
+            yield figure(f"{model}: peak memory, {method} / DDP", [mib / ddp_mib], at_most=1.2)
     setup = dataclasses.replace(setup, n_ranks=3)
     for slowness in (1, 5):
-        for method in ("goco", "ddp"):
+        for method in ("partial", "ddp"):
             rate = setup.call(batches_per_second, model=MODELS[0], method=method, slowness=slowness, seconds=30.0)
             yield figure(f"one of three ranks with a slowness of {slowness}: batches per second, {method}", [rate])

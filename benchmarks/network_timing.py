@@ -73,7 +73,8 @@ def _training(session: Session, model: str, method: str) -> Iterator[tuple[nn.Mo
     torch.manual_seed(session.rank)
     module, optimizer, inputs, labels = _task(model)
     if method != "ddp":
-        parallel = DataParallel(module, optimizer, comm=session.comm.plain, bfloat16=method == "bfloat16")
+        kind, has_16_bits = "goco" if method.startswith("goco") else "partial_mean", method.endswith("bfloat16")
+        parallel = DataParallel(module, optimizer, comm=session.comm.plain, method=kind, bfloat16=has_16_bits)
         forward, end = module, parallel.finish
     else:
         file = session.from_root(lambda: tempfile.mktemp(prefix="goco-ddp-"))
@@ -90,18 +91,19 @@ def _training(session: Session, model: str, method: str) -> Iterator[tuple[nn.Mo
     end()
 
 
-def step_times(session: Session, model: str, n_steps: int) -> dict[str, list[float]]:
-    """Return a rank's processor time in each step of the methods, which take turns. Compare their parameters."""
-    times: dict[str, list[float]] = {"goco": [], "bfloat16": [], "ddp": []}
+def step_times(session: Session, model: str, n_steps: int, method: str) -> list[list[float]]:
+    """Return a rank's processor time in each step of a method and of DDP, which take turns."""
+    times: dict[str, list[float]] = {method: [], "ddp": []}
     with contextlib.ExitStack() as stack:
-        loops = {method: stack.enter_context(_training(session, model, method)) for method in times}
+        loops = {name: stack.enter_context(_training(session, model, name)) for name in times}
         for _ in range(N_WARM_UP + n_steps):
-            for method, (_, step) in loops.items():
+            for name, (_, step) in loops.items():
                 begin = time.process_time()
                 step()
-                times[method].append(session.comm.allreduce(time.process_time() - begin) / session.size)
-    torch.testing.assert_close(*(list(loops[method][0].parameters()) for method in ("goco", "ddp")))
-    return {method: found[N_WARM_UP:] for method, found in times.items()}
+                times[name].append(session.comm.allreduce(time.process_time() - begin) / session.size)
+    if method == "partial":
+        torch.testing.assert_close(*(list(module.parameters()) for module, _ in loops.values()))
+    return [found[N_WARM_UP:] for found in times.values()]
 
 
 def batches_per_second(session: Session, model: str, method: str, slowness: int, seconds: float) -> float:
@@ -122,12 +124,11 @@ def batches_per_second(session: Session, model: str, method: str, slowness: int,
 
 
 def peak_memory(session: Session, model: str, method: str) -> float:
-    """Return the largest resident memory of a rank from start to end, in copies of the parameters."""
-    with _training(session, model, method) as (module, step):
+    """Return the largest resident memory of a rank from start to end, in MiB."""
+    with _training(session, model, method) as (_, step):
         for _ in range(N_WARM_UP + 2):
             step()
-    peak = max(session.comm.allgather(1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss))
-    return float(peak / sum(parameter.nbytes for parameter in module.parameters()))
+    return float(max(session.comm.allgather(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)) / 1024)
 
 
 def _is_over(own: bool, method: str) -> bool:
