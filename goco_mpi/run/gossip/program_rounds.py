@@ -175,7 +175,7 @@ class ProgramRounds(Observer):
 
     def end(self) -> None:
         """End the rounds of all ranks, and wait for them. Collective. `begin_again` or `close` must follow."""
-        self._thread.pause()
+        self.pause()  # a send that has completed leaves its buffer to the last message
         self._thread.__exit__(None, None, None)
         self._rounds.stop("finished")
         self._go_on(is_done=False)
