@@ -178,13 +178,15 @@ class Steps:
         before = [one.data for one in parameters]
         try:
             for parameter, view, part in zip(parameters, views, self._parts(gradient), strict=True):
-                parameter.data = view if parameter.is_contiguous() else parameter.data.copy_(view)
-                parameter.grad = part if parameter.is_contiguous() else torch.empty_like(parameter).copy_(part)
+                parameter.data, parameter.grad = _laid_out(view, parameter), _laid_out(part, parameter)
             if self.recipe.clip is not None:
                 torch.nn.utils.clip_grad_norm_(parameters, self.recipe.clip)
             yield
-            for parameter, view in zip(parameters, views, strict=True):
+            self._borrowed = None
+            state.of_parameters = _apart_from(gradient, state.of_parameters)
+            for place, (parameter, view) in enumerate(zip(parameters, views, strict=True)):
                 if parameter.data_ptr() != view.data_ptr():  # it has another layout, or the optimizer has replaced it
+                    state.of_parameters[place] = _apart_from(state.params, state.of_parameters[place])
                     view.copy_(parameter.data)
         finally:
             for parameter, data in zip(parameters, before, strict=True):
@@ -258,14 +260,29 @@ def _settings(optimizer: torch.optim.Optimizer) -> Settings:
     return [_converted(group, to_tensors=False) | {"lr": float(group["lr"])} for group in groups]
 
 
+def _laid_out(values: torch.Tensor, parameter: torch.Tensor) -> torch.Tensor:
+    """Return contiguous values in the layout of a parameter, such as channels last."""
+    return values if parameter.is_contiguous() else torch.empty_like(parameter).copy_(values)
+
+
+def _apart_from(vector: Array, value: Any) -> Any:
+    """Return containers with copies of the arrays that are views of a vector, which is going to be overwritten."""
+    return _mapped(value, np.ndarray, lambda one: one.copy() if np.may_share_memory(one, vector) else one)
+
+
 def _converted(value: Any, to_tensors: bool) -> Any:
     """Return containers with arrays in place of their tensors, or the reverse. Both share their memory."""
-    if to_tensors and isinstance(value, np.ndarray):
-        return torch.from_numpy(value)
-    if not to_tensors and isinstance(value, torch.Tensor):
-        return value.detach().numpy()
+    if to_tensors:
+        return _mapped(value, np.ndarray, torch.from_numpy)
+    return _mapped(value, torch.Tensor, lambda one: one.detach().numpy())
+
+
+def _mapped(value: Any, kind: type, change: Callable[[Any], Any]) -> Any:
+    """Return nested containers in which each entry of a kind is changed."""
+    if isinstance(value, kind):
+        return change(value)
     if isinstance(value, dict):
-        return {name: _converted(one, to_tensors) for name, one in value.items()}
+        return {name: _mapped(one, kind, change) for name, one in value.items()}
     if type(value) in (list, tuple):
-        return type(value)(_converted(one, to_tensors) for one in value)
+        return type(value)(_mapped(one, kind, change) for one in value)
     return value

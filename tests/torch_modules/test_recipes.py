@@ -77,14 +77,17 @@ def test_steps_are_those_of_a_pytorch_loop(recipe, kind, ranks):
 
 
 class Replacing(torch.optim.Optimizer):
-    """Gives the parameters new tensors, as some published optimizers do."""
+    """Gives the parameters new tensors, and keeps the old ones and the gradients, as some published optimizers do."""
 
     def __init__(self, parameters):
         super().__init__(parameters, {"lr": 0.1})
 
     def step(self):
         for parameter in self.param_groups[0]["params"]:
-            parameter.data = parameter.data - self.param_groups[0]["lr"] * parameter.grad
+            before, gradient = self.state[parameter].get("last", (parameter.data, parameter.grad))
+            self.state[parameter]["last"] = parameter.data, parameter.grad
+            change = 0.5 * (parameter.data - before) - self.param_groups[0]["lr"] * (2.0 * parameter.grad - gradient)
+            parameter.data = parameter.data + change
 
 
 def transposed_network():
@@ -93,7 +96,8 @@ def transposed_network():
     return module
 
 
-@pytest.mark.parametrize(("create", "optimizer"), [(network, Replacing), (transposed_network, AdamW)])
+@pytest.mark.parametrize("create", [network, transposed_network])
+@pytest.mark.parametrize("optimizer", [Replacing, AdamW])
 def test_steps_that_are_not_in_the_memory_of_the_state_count(create, optimizer):
     expected = trained_by_pytorch(network(), optimizer, None)
     model = goco.Classifier(create(), DATASET, optimizer=optimizer, clip=0.2)
