@@ -11,6 +11,7 @@ from benchmarks.measuring import Row, Setup, figure
 from goco_mpi.errors import InputError
 
 METHODS = "partial", "partial-bfloat16", "goco", "goco-bfloat16"
+N_STEPS = 10
 
 
 def measure(setup: Setup) -> Iterator[Row]:
@@ -24,7 +25,7 @@ def measure(setup: Setup) -> Iterator[Row]:
         ddp_mib = setup.call(peak_memory, model=model, method="ddp")
         yield figure(f"{model}: peak memory, DDP", [ddp_mib], "MiB")
         for method in METHODS:
-            ours, ddp = setup.call(step_times, model=model, n_steps=2 * setup.repeats, method=method)
+            ours, ddp = (setup.call(step_times, model=model, n_steps=N_STEPS, method=one) for one in (method, "ddp"))
             ratios = [own / other for own, other in zip(ours, ddp, strict=True)]
             yield figure(f"{model}: processor time of a step, {method} / DDP", ratios, at_most=1.05)
             mib = setup.call(peak_memory, model=model, method=method)

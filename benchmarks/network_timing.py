@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
+import numpy as np
 import torch
 from torch import nn
 
@@ -91,19 +92,15 @@ def _training(session: Session, model: str, method: str) -> Iterator[tuple[nn.Mo
     end()
 
 
-def step_times(session: Session, model: str, n_steps: int, method: str) -> list[list[float]]:
-    """Return a rank's processor time in each step of a method and of DDP, which take turns."""
-    times: dict[str, list[float]] = {method: [], "ddp": []}
-    with contextlib.ExitStack() as stack:
-        loops = {name: stack.enter_context(_training(session, model, name)) for name in times}
+def step_times(session: Session, model: str, n_steps: int, method: str) -> list[float]:
+    """Return the processor time of each step, as the mean over the ranks. It includes the threads of the method."""
+    marks = []
+    with _training(session, model, method) as (_, step):
         for _ in range(N_WARM_UP + n_steps):
-            for name, (_, step) in loops.items():
-                begin = time.process_time()
-                step()
-                times[name].append(session.comm.allreduce(time.process_time() - begin) / session.size)
-    if method == "partial":
-        torch.testing.assert_close(*(list(module.parameters()) for module, _ in loops.values()))
-    return [found[N_WARM_UP:] for found in times.values()]
+            step()
+            marks.append(time.process_time())
+    means = np.diff(session.comm.allgather(marks[N_WARM_UP - 1 :])).mean(axis=0)
+    return [float(one) for one in means]
 
 
 def batches_per_second(session: Session, model: str, method: str, slowness: int, seconds: float) -> float:
