@@ -110,7 +110,8 @@ class DirectoryKind:
                 raise without_marker(out, foreign, self.marker, self.option)
             raise in_the_way(out / foreign[0], self.option)
         if own and not force:
-            raise InputError(f"The {self.name} {str(out)!r} exists. {other}, or replace it with --force.")
+            remedy = "replace it with --force (in Python: force=True)"
+            raise InputError(f"The {self.name} {str(out)!r} exists. {other}, or {remedy}.")
 
     def check_before_work(self, out: Path, force: bool) -> None:
         """Do `check`, and write a trial file, so that a full disk is found before any work."""

@@ -123,6 +123,7 @@ class Reader:
         (directory / "scratch").mkdir()
         for name in ("jobscripts", "examples"):
             shutil.copytree(ROOT / name, directory / name, ignore=shutil.ignore_patterns("runs", "__pycache__"))
+        shutil.copy(ROOT / "jobscripts/own_program.sh", directory)
         for title, commands in TITLES.items():
             place = self._commands(title)
             place.mkdir(parents=True)

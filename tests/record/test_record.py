@@ -142,7 +142,7 @@ def test_run_directory_respects_umask(tmp_path):
 def test_earlier_run_is_kept_without_force(tmp_path):
     write(tmp_path / "run")
     before = contents(tmp_path / "run")
-    with pytest.raises(InputError, match=r"exists. Choose another --out, or replace it with --force"):
+    with pytest.raises(InputError, match=r"exists. Choose another --out, or replace it with --force .*force=True"):
         write(tmp_path / "run", loss=0.1)
     assert contents(tmp_path / "run") == before
 
