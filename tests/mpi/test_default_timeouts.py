@@ -50,8 +50,8 @@ def test_a_program_ends_with_its_model_beside_a_frozen_rank(mpiexec, tmp_path, e
 def test_the_first_call_tells_a_frozen_rank_from_a_busy_one(start, call, is_frozen):
     size = 2 if call == "fit of a group" else 3
     job = start(
-        f"{RANK}{NOTE_LONG_WAITS}group = MPI.COMM_WORLD.Split(rank < {size})\n"
-        f"goco_mpi.LogisticRegression\nif rank == 1:\n    {FREEZE if is_frozen else WORK}\n"
+        f"{RANK}{NOTE_LONG_WAITS}goco_mpi.LogisticRegression\n"  # after these imports, the ranks begin together
+        f"group = MPI.COMM_WORLD.Split(rank < {size})\nif rank == 1:\n    {FREEZE if is_frozen else WORK}\n"
         f"if rank < {size}: {FIRST_CALLS[call]}"
     )
     assert job.wait() == is_frozen, job.log

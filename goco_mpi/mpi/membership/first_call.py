@@ -35,7 +35,7 @@ def wait_for_start(
         pings = pings or Pings(job_ranks_of(comm), limit_without_heartbeats_s())
         if silent := pings.unanswered():
             if MPI.COMM_WORLD.Get_rank() != min(set(job_ranks_of(comm)).difference(silent)):
-                time.sleep(ERROR_DELAY_S)  # one message is enough
+                time.sleep(period_s + ERROR_DELAY_S)  # one message is enough, and the first rank may look later
             limit_s = limit_without_heartbeats_s()
             fact = f"{ranks_text(silent)} did not join this call within {limit_s:g} s, and did not answer."
             remedy = f"Raise {limits.VARIABLE} if that is expected. {ADVICE}"
