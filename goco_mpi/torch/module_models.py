@@ -22,7 +22,7 @@ from goco_mpi.data.own_model.global_seeds import seed_globals
 from goco_mpi.errors import InputError
 from goco_mpi.torch.labelled_rows import BLOCK, Batch, Collate, LabelledRows
 from goco_mpi.torch.rank_threads import set_threads
-from goco_mpi.torch.recipe import Recipe
+from goco_mpi.torch.recipe import Recipe, parts_of
 from goco_mpi.torch.target_shapes import (
     axis_of_classes,
     chances,
@@ -78,7 +78,6 @@ class ModuleModel(ABC):
             raise InputError(f"module must be a torch.nn.Module. Got a {type(module).__name__}.")
         self._left_in_eval = _layers_left_in_eval(module)
         self._parameters = _trained_parameters(module, self._first_pass)
-        self._ends = np.cumsum([one.numel() for one in self._parameters]).tolist()
         self.x0 = np.concatenate([one.detach().reshape(-1).double().numpy() for one in self._parameters])
         self.goco_recipe = None if optimizer is None else Recipe(self._parameters, optimizer, schedule, clip, plain)
         if optimizer is None and (schedule is not None or clip is not None):
@@ -127,10 +126,8 @@ class ModuleModel(ABC):
     # --- the passes ---
 
     def _parts(self, vector: Array) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
-        """Yield each parameter, and its part of a vector."""
-        whole = torch.from_numpy(vector)
-        for parameter, end in zip(self._parameters, self._ends, strict=True):
-            yield parameter, whole[end - parameter.numel() : end].view(parameter.shape)
+        """Return each parameter with its part of a vector."""
+        return zip(self._parameters, parts_of(vector, self._parameters), strict=True)
 
     def _take(self, x: Array) -> None:
         self._measured_at = None

@@ -132,7 +132,6 @@ class Steps:
     def __init__(self, recipe: Recipe, config: RunConfig, guard: Guard) -> None:
         self.recipe, self.optimizer, self._guard = recipe, recipe.new_optimizer(), guard
         self._borrowed: OptimizerState | None = None
-        self._ends = list(itertools.accumulate(one.numel() for one in recipe.parameters))
         self._of_rounds: list[Settings] = []
         first = self.optimizer
         self.in_effect: dict[str, Any] = {"optimizer": type(first).__name__}
@@ -216,8 +215,13 @@ class Steps:
         return self._of_rounds[min(round_, len(self._of_rounds) - 1)]
 
     def _parts(self, vector: Array) -> list[torch.Tensor]:
-        whole, parameters = torch.from_numpy(vector).to(self.recipe.parameters[0].dtype), self.recipe.parameters
-        return [part.view(one.shape) for part, one in zip(whole.tensor_split(self._ends[:-1]), parameters, strict=True)]
+        return parts_of(vector.astype(self.recipe.number_type, copy=False), self.recipe.parameters)
+
+
+def parts_of(vector: Array, parameters: Sequence[torch.Tensor]) -> list[torch.Tensor]:
+    """Return a view of a vector for each parameter. numpy makes views in less time than PyTorch."""
+    bounds = itertools.pairwise(itertools.accumulate((one.numel() for one in parameters), initial=0))
+    return [torch.from_numpy(vector[a:b].reshape(one.shape)) for one, (a, b) in zip(parameters, bounds, strict=True)]
 
 
 def _new_schedule(create: Callable[..., Any], optimizer: torch.optim.Optimizer, n_rounds: int) -> Any:

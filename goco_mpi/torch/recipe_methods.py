@@ -17,7 +17,7 @@ from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.own_rows import OptimizerState
 from goco_mpi.torch.parameter_gossip import ParameterGossip
 from goco_mpi.torch.second_moments import SecondMoments
-from goco_mpi.torch.step_gain import StepGain
+from goco_mpi.torch.step_gain import StepGain, needs_gain
 
 if TYPE_CHECKING:
     from goco_mpi.torch.recipe import Steps
@@ -33,7 +33,8 @@ class OptimizerGossip(ParameterGossip):
         shares_moments = layout.config.data.partition != "iid" and not recipe.is_plain
         moments = SecondMoments(recipe.parameters if shares_moments else [], [steps.optimizer])
         moments.period = max(graph.diameter if graph.changing is None else len(graph.changing.rounds), 1)
-        gain = StepGain(recipe.parameters, 1 if recipe.is_plain else layout.n_workers)
+        has_gain = not recipe.is_plain and any(needs_gain(steps.optimizer, one) for one in steps.optimizer.param_groups)
+        gain = StepGain(recipe.parameters, layout.n_workers if has_gain else 1)
         super().__init__([self._vector], gain, moments, bfloat16=False)
         self._first_gain = gain.state_dict()
         self.in_effect = steps.in_effect | {"plain": recipe.is_plain}

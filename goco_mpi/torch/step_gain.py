@@ -24,8 +24,13 @@ WITHOUT_BETAS = (torch.optim.Adafactor, torch.optim.Adagrad, torch.optim.RMSprop
 WITH_COUPLED_DECAY = (torch.optim.Adagrad, torch.optim.Adamax, torch.optim.RMSprop)
 
 
+def needs_gain(optimizer: torch.optim.Optimizer, group: dict[str, Any]) -> bool:
+    """Return whether the steps of a group divide by the size of its gradients."""
+    return "betas" in group or isinstance(optimizer, WITHOUT_BETAS)
+
+
 class StepGain:
-    """Estimates the gain of one rank.
+    """Estimates the gain of one rank. With ``n_ranks = 1`` the gain is 1, and nothing is measured.
 
     Attributes
     ----------
@@ -48,6 +53,8 @@ class StepGain:
 
     def take_sample(self, is_late: bool) -> None:
         """Read the entries of the gradients. That of a late rank belongs to other parameters than its neighbours'."""
+        if self._n_ranks == 1:
+            return
         self.sample.fill_(torch.nan if is_late else 0.0)
         for parameter, part, places in () if is_late else self._places:
             if parameter.grad is not None and parameter.grad.layout == torch.strided:
@@ -55,6 +62,8 @@ class StepGain:
 
     def compare(self, own: torch.Tensor, other: torch.Tensor) -> None:
         """Take in two samples of the same round. As in Adam, each entry counts relative to its usual size."""
+        if self._n_ranks == 1:
+            return
         squares = (own.double().square() + other.double().square()) / 2.0
         if not (squares.isfinite().all() and squares.any()):
             return
@@ -80,7 +89,7 @@ class StepGain:
 
     def settings(self, optimizer: torch.optim.Optimizer, group: dict[str, Any], rate: Any) -> dict[str, Any]:
         """Return the settings of a group for a step at a learning rate. Decoupled weight decay keeps its effect."""
-        if not ("betas" in group or isinstance(optimizer, WITHOUT_BETAS)):
+        if not needs_gain(optimizer, group):
             return {"lr": rate}
         found = {"lr": rate * self.factor}
         if group.get("weight_decay") and group.get(
