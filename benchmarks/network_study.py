@@ -5,7 +5,7 @@ the first recorded round with that accuracy. Each way computes 32 rows per rank 
 choose its learning rate and momentum on validation rows; the loop takes those of the allreduce. Each run is added to a
 file, and is not repeated. It needs Linux, PyTorch and Debian's package dataset-fashion-mnist, and uses one core.
 
-``--model cnn`` trains a CNN of a million parameters with AdamW instead, without the loop.
+``--model cnn`` trains a CNN of a million parameters with AdamW instead, without the loop and the imports.
 """
 
 import contextlib
@@ -67,7 +67,7 @@ def measure(setup: Setup) -> Iterator[Row]:
     for scenario in scenarios:
         cases = [Case(WARM, "Fashion-MNIST", setup.n_ranks, scenario, seed, "") for seed in seeds]
         launches = [(case, all_ways[:: -1 if case.seed % 2 else 1]) for case in cases]
-        if scenario == SCENARIOS[0]:
+        if scenario == SCENARIOS[0] and not is_cnn:
             launches += [(cases[0]._replace(job=WITH_IMPORTS), (way,)) for way in (GOCO, ALLREDUCE)]
         for case, ways in launches:
             if missing := {_key(case, way): way for way in ways if _key(case, way) not in kept.values}:

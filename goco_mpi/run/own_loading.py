@@ -35,7 +35,7 @@ def build_model(
     def build() -> tuple[OwnProblem, Layout]:
         problem = OwnProblem(layout.config, slice(session.rank, None, session.size))
         adapted, available = problem.adapted(layout), min(process_bytes(), node_bytes() // session.ranks_on_node)
-        ModelSize.of(adapted, len(problem.start)).check_memory(available)
+        ModelSize.of(adapted, len(problem.start)).make_room(available)
         return problem, adapted
 
     def compare(ranks: Ranks) -> DataIdentity:

@@ -89,7 +89,7 @@ class Simulation:
         if isinstance(self.problem, OwnProblem):
             self.layout = self.problem.adapted(self.layout)
             size = ModelSize.of(self.layout, len(self.problem.start), keeps_history=False)
-            size.check_memory(process_bytes(), n_workers)
+            size.make_room(process_bytes(), n_workers)
         self.start = self.problem.start
         self._sent_bytes: list[int] = []  # in each round of a method whose messages have different sizes
         self.end_reason: str | None = None

@@ -1,9 +1,11 @@
 """Studies with a PyTorch optimizer, a schedule and clipping, beside PyTorch's own loops."""
 
 import copy
+import gc
 import json
 import subprocess
 import sys
+import tracemalloc
 
 import numpy as np
 import pytest
@@ -259,6 +261,23 @@ def test_as_many_positions_as_classes_need_their_axis():
     with pytest.raises(InputError, match="class_axis=1 or class_axis=-1"):
         (model := goco.Classifier(perfect, rows, rows)).score(model.x0, slice(None))
     assert goco.Classifier(perfect, rows, rows, class_axis=-1).score(model.x0, slice(None))[:2] == (2.0, 2)
+
+
+def test_a_large_simulation_frees_the_arrays_of_the_last_one():
+    model = goco.Regressor(
+        nn.Linear(100_000, 1), TensorDataset(torch.zeros(16, 100_000), torch.ones(16)), optimizer=SGD
+    )
+    gc.disable()  # Python seldom collects in such runs
+    tracemalloc.start()
+    try:
+        kept = []
+        for _ in range(3):
+            goco_mpi.simulate({"rounds": 2}, 4, model=model, time=True)
+            kept.append(tracemalloc.get_traced_memory()[0])
+    finally:
+        tracemalloc.stop()
+        gc.enable()
+    assert kept[2] - kept[0] < 1e6
 
 
 def test_a_study_without_an_optimizer_imports_no_compiler(tmp_path):
