@@ -93,7 +93,7 @@ def srun(words: list[str]) -> None:
 def submit(words: list[str]) -> None:
     """Look whether there is a batch script that bash can read."""
     options = [word for word in words if not word.startswith("-")]
-    script = Path(options[0]).read_text() if options else sys.stdin.read()
+    script = next(filter(Path.is_file, map(Path, options))).read_text() if options else sys.stdin.read()
     assert script.startswith("#!/bin/bash"), script[:80]
     subprocess.run(["bash", "-n"], input=script, text=True, check=True)
     print("Submitted batch job 1")
