@@ -171,25 +171,26 @@ class Steps:
     def prepared(self, state: OptimizerState, gradient: Array) -> Iterator[None]:
         """Return the context of a `step`, in which the module has a rank's parameters and its clipped gradient.
 
-        The parameters are views of the state, so that a step needs no copy.
+        PyTorch's optimizers step views of the state, which saves two copies. Others may keep or replace the tensors of
+        the parameters, so they step those of the module.
         """
         parameters, views = self.recipe.parameters, self._parts(state.params)
-        before = [one.data for one in parameters]
+        is_of_pytorch = type(self.optimizer).__module__.startswith("torch.optim.")
+        before = {one: one.data for one in parameters if is_of_pytorch and one.is_contiguous()}
         try:
             for parameter, view, part in zip(parameters, views, self._parts(gradient), strict=True):
-                parameter.data, parameter.grad = _laid_out(view, parameter), _laid_out(part, parameter)
+                parameter.data = view if parameter in before else parameter.data.copy_(view)
+                parameter.grad = part if parameter.is_contiguous() else torch.empty_like(parameter).copy_(part)
             if self.recipe.clip is not None:
                 torch.nn.utils.clip_grad_norm_(parameters, self.recipe.clip)
             yield
-            self._borrowed = None
-            state.of_parameters = _apart_from(gradient, state.of_parameters)
-            for place, (parameter, view) in enumerate(zip(parameters, views, strict=True)):
-                if parameter.data_ptr() != view.data_ptr():  # it has another layout, or the optimizer has replaced it
-                    state.of_parameters[place] = _apart_from(state.params, state.of_parameters[place])
+            state.of_parameters, self._borrowed = _apart_from(gradient, state.of_parameters), None
+            for parameter, view in zip(parameters, views, strict=True):
+                if parameter.data_ptr() != view.data_ptr():
                     view.copy_(parameter.data)
         finally:
-            for parameter, data in zip(parameters, before, strict=True):
-                parameter.data, parameter.grad = data, None
+            for parameter in parameters:
+                parameter.data, parameter.grad = before.get(parameter, parameter.data), None
 
     def step(self, state: OptimizerState, step_size: float, round_: int, gain: StepGain | None = None) -> None:
         """Take the step of a round, inside `prepared`."""
@@ -262,11 +263,6 @@ def _settings(optimizer: torch.optim.Optimizer) -> Settings:
     """Return copies of the groups without their parameters, and with the learning rate as a number."""
     groups = ({name: one for name, one in group.items() if name != "params"} for group in optimizer.param_groups)
     return [_converted(group, to_tensors=False) | {"lr": float(group["lr"])} for group in groups]
-
-
-def _laid_out(values: torch.Tensor, parameter: torch.Tensor) -> torch.Tensor:
-    """Return contiguous values in the layout of a parameter, such as channels last."""
-    return values if parameter.is_contiguous() else torch.empty_like(parameter).copy_(values)
 
 
 def _apart_from(vector: Array, value: Any) -> Any:

@@ -92,6 +92,18 @@ class Replacing(torch.optim.Optimizer):
             parameter.data = parameter.data + change
 
 
+class Caching(torch.optim.Optimizer):
+    """Steps the tensors that the parameters had at its creation."""
+
+    def __init__(self, parameters):
+        super().__init__(parameters, {"lr": 0.1})
+        self.pairs = [(parameter.data, parameter) for parameter in parameters]
+
+    def step(self):
+        for values, parameter in self.pairs:
+            values.sub_(parameter.grad, alpha=self.param_groups[0]["lr"])
+
+
 def transposed_network():
     module = network()
     module[0].weight.data = module[0].weight.data.T.contiguous().T
@@ -99,7 +111,7 @@ def transposed_network():
 
 
 @pytest.mark.parametrize("create", [network, transposed_network])
-@pytest.mark.parametrize("optimizer", [Replacing, AdamW])
+@pytest.mark.parametrize("optimizer", [Replacing, Caching, AdamW])
 def test_steps_that_are_not_in_the_memory_of_the_state_count(create, optimizer):
     expected = trained_by_pytorch(network(), optimizer, None)
     model = goco.Classifier(create(), DATASET, optimizer=optimizer, clip=0.2)
