@@ -11,7 +11,6 @@ from benchmarks.measuring import Row, Setup, figure
 from goco_mpi.errors import InputError
 
 METHODS = "partial", "partial-bfloat16", "goco", "goco-bfloat16"
-N_STEPS = 10
 
 
 def measure(setup: Setup) -> Iterator[Row]:
@@ -20,13 +19,13 @@ def measure(setup: Setup) -> Iterator[Row]:
         raise InputError("This benchmark needs PyTorch in the environment of this Python: pip install torch.")
     from benchmarks.network_timing import MODELS, batches_per_second, peak_memory, step_times
 
-    setup = dataclasses.replace(setup, n_ranks=2)
+    setup, n_steps = dataclasses.replace(setup, n_ranks=2), 2 * setup.repeats
     for model in MODELS:
         ddp_mib = setup.call(peak_memory, model=model, method="ddp")
         yield figure(f"{model}: peak memory, DDP", [ddp_mib], "MiB")
         for method in METHODS:
-            ours, ddp = (setup.call(step_times, model=model, n_steps=N_STEPS, method=one) for one in (method, "ddp"))
-            ratios = [own / other for own, other in zip(ours, ddp, strict=True)]
+            ours, ddp = (setup.call(step_times, model=model, n_steps=n_steps, method=one) for one in (method, "ddp"))
+            ratios = [own / other for own, other in zip(ours, ddp, strict=False)]
             yield figure(f"{model}: processor time of a step, {method} / DDP", ratios, at_most=1.05)
             mib = setup.call(peak_memory, model=model, method=method)
             yield figure(f"{model}: peak memory, {method} / DDP", [mib / ddp_mib], at_most=1.2)

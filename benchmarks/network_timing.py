@@ -97,10 +97,11 @@ def step_times(session: Session, model: str, n_steps: int, method: str) -> list[
     marks = []
     with _training(session, model, method) as (_, step):
         for _ in range(N_WARM_UP + n_steps):
-            step()
+            if not step():  # a faster rank has finished
+                break
             marks.append(time.process_time())
-    means = np.diff(session.comm.allgather(marks[N_WARM_UP - 1 :])).mean(axis=0)
-    return [float(one) for one in means]
+    of_ranks = session.comm.allgather(np.diff(marks[N_WARM_UP - 1 :]))
+    return [float(np.mean(times)) for times in zip(*of_ranks, strict=False)]
 
 
 def batches_per_second(session: Session, model: str, method: str, slowness: int, seconds: float) -> float:
