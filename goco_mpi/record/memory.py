@@ -1,5 +1,6 @@
 """The memory that this process has used, the memory that its job may use, and the caches of the processor."""
 
+import gc
 import os
 import resource
 import sys
@@ -141,3 +142,9 @@ def block_bytes(second_level: int | None) -> int | None:
     (1048576, 2097152, None)
     """
     return None if second_level is None else min(max(second_level, MIN_BLOCK_BYTES), MAX_BLOCK_BYTES)
+
+
+def free_earlier_runs(params_bytes: int) -> None:
+    """Collect garbage before a run with large parameters. Python counts objects, so it leaves cycles with arrays."""
+    if params_bytes >= 1 << 20:
+        gc.collect()

@@ -12,7 +12,7 @@ from goco_mpi.errors import InputError
 from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.data_identity import DataIdentity
-from goco_mpi.record.memory import node_bytes, process_bytes
+from goco_mpi.record.memory import free_earlier_runs, node_bytes, process_bytes
 from goco_mpi.run.loading import Loading, spare_in_gossip
 
 
@@ -35,7 +35,8 @@ def build_model(
     def build() -> tuple[OwnProblem, Layout]:
         problem = OwnProblem(layout.config, slice(session.rank, None, session.size))
         adapted, available = problem.adapted(layout), min(process_bytes(), node_bytes() // session.ranks_on_node)
-        ModelSize.of(adapted, len(problem.start)).make_room(available)
+        ModelSize.of(adapted, len(problem.start)).check_memory(available)
+        free_earlier_runs(problem.start.nbytes)
         return problem, adapted
 
     def compare(ranks: Ranks) -> DataIdentity:

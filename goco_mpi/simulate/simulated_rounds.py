@@ -39,7 +39,7 @@ from goco_mpi.protocol.observed_rounds import has_diverged
 from goco_mpi.record import history_columns
 from goco_mpi.record.bias import of_script, with_bias
 from goco_mpi.record.convergence import judged
-from goco_mpi.record.memory import process_bytes
+from goco_mpi.record.memory import free_earlier_runs, process_bytes
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.simulate.checkpoint.continuation import Continuation, plain_rows
 from goco_mpi.simulate.checkpoint.simulation_checkpoints import Checkpoints
@@ -89,8 +89,9 @@ class Simulation:
         if isinstance(self.problem, OwnProblem):
             self.layout = self.problem.adapted(self.layout)
             size = ModelSize.of(self.layout, len(self.problem.start), keeps_history=False)
-            size.make_room(process_bytes(), n_workers)
+            size.check_memory(process_bytes(), n_workers)
         self.start = self.problem.start
+        free_earlier_runs(n_workers * self.start.nbytes)
         self._sent_bytes: list[int] = []  # in each round of a method whose messages have different sizes
         self.end_reason: str | None = None
         self.warning: str | None = None

@@ -1,6 +1,5 @@
 """The messages and the memory that the parameters of a user's model need, apart from its data and activations."""
 
-import gc
 from dataclasses import dataclass
 
 from goco_mpi.config.layout import Layout
@@ -13,8 +12,6 @@ MESSAGES_PER_NEIGHBOR = 3
 """Two buffers for receiving, and at most one for sending."""
 MANY_BYTES = 64e6
 """Bytes per rank and round from which messages take longer than a usual gradient."""
-COLLECTED_BYTES = 64e6
-"""Memory from which a run collects garbage first. Python counts objects, so it leaves cycles with large arrays."""
 MB, GIB = 1e6, 2**30
 
 
@@ -45,11 +42,9 @@ class ModelSize:
             n_vectors += min(2 + config.rounds // config.record.every, n_snapshots(8 * n_params))
         return cls(n_params, n_sent * message, 8 * n_params * n_vectors + MESSAGES_PER_NEIGHBOR * n_neighbors * message)
 
-    def make_room(self, available: int, n_ranks: int = 1) -> None:
-        """Free the arrays of earlier runs, and raise an `InputError` if so many ranks need over the available bytes."""
-        if (needed := n_ranks * self.memory) >= COLLECTED_BYTES:
-            gc.collect()
-        if needed > available:
+    def check_memory(self, available: int, n_ranks: int = 1) -> None:
+        """Raise an `InputError` if a process for so many ranks would need more than the available bytes."""
+        if (needed := n_ranks * self.memory) > available:
             place = "on a rank" if n_ranks == 1 else f"for {n_ranks} simulated ranks"
             raise InputError(
                 f"A model of {self.n_params} parameters needs about {needed / GIB:.3g} GiB of memory {place}. Got "
