@@ -4,6 +4,7 @@ It needs PyTorch in this environment, Linux, and 8 GB of memory.
 """
 
 import dataclasses
+import math
 from collections.abc import Iterator
 from importlib.util import find_spec
 
@@ -17,18 +18,19 @@ def measure(setup: Setup) -> Iterator[Row]:
     """Yield the time of a step and the peak memory of each model, and the speed beside a slow rank."""
     if find_spec("torch") is None:
         raise InputError("This benchmark needs PyTorch in the environment of this Python: pip install torch.")
-    from benchmarks.network_timing import MODELS, batches_per_second, peak_memory, step_times
+    from benchmarks.network_timing import MODELS, batches_per_second, steps
 
     setup, n_steps = dataclasses.replace(setup, n_ranks=2), 2 * setup.repeats
     for model in MODELS:
-        ddp_mib = setup.call(peak_memory, model=model, method="ddp")
-        yield figure(f"{model}: peak memory, DDP", [ddp_mib], "MiB")
-        for method in METHODS:
-            ours, ddp = (setup.call(step_times, model=model, n_steps=n_steps, method=one) for one in (method, "ddp"))
-            ratios = [own / other for own, other in zip(ours, ddp, strict=False)]
+        for method in setup.ways or METHODS:
+            ours, ddp = (setup.call(steps, model=model, n_steps=n_steps, method=one) for one in (method, "ddp"))
+            ratios = [own / other for own, other in zip(ours["seconds"], ddp["seconds"], strict=False)]
             yield figure(f"{model}: processor time of a step, {method} / DDP", ratios, at_most=1.05)
-            mib = setup.call(peak_memory, model=model, method=method)
-            yield figure(f"{model}: peak memory, {method} / DDP", [mib / ddp_mib], at_most=1.2)
+            memory = f"{model}: peak memory, {method} / the {ddp['mib']:.0f} MiB of DDP"
+            yield figure(memory, [ours["mib"] / ddp["mib"]], at_most=1.2)
+            if method == "partial":  # which differs only by rounding, unless a rank was late
+                distance = 100.0 * math.dist(ours["change"], ddp["change"]) / math.hypot(*ddp["change"])
+                yield figure(f"{model}: distance from the parameters of DDP / their change", [distance], "%", 1.0)
     setup = dataclasses.replace(setup, n_ranks=3)
     for slowness in (1, 5):
         for method in ("partial", "ddp"):

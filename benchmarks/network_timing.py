@@ -8,7 +8,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 import torch
@@ -24,6 +24,7 @@ TRANSFORMERS = {"small transformer": (384, 4), "transformer": (768, 7)}
 MODELS = "ResNet-18", *TRANSFORMERS
 N_WARM_UP = 2
 """Steps that are not timed. DistributedDataParallel orders its buckets in the second one."""
+SAMPLE_STRIDE = 10_007
 
 
 def _convolution(n_in: int, n_out: int, size: int, stride: int) -> nn.Module:
@@ -92,16 +93,28 @@ def _training(session: Session, model: str, method: str) -> Iterator[tuple[nn.Mo
     end()
 
 
-def step_times(session: Session, model: str, n_steps: int, method: str) -> list[float]:
-    """Return the processor time of each step, as the mean over the ranks. It includes the threads of the method."""
+def steps(session: Session, model: str, n_steps: int, method: str) -> dict[str, Any]:
+    """Return the processor time of each step, the change of some parameters, and the peak memory in MiB.
+
+    A time is the mean over the ranks, with the threads of the method. The memory is the largest of a rank.
+    """
     marks = []
-    with _training(session, model, method) as (_, step):
+    with _training(session, model, method) as (module, step):
+        first = _sample(module)
         for _ in range(N_WARM_UP + n_steps):
             if not step():  # a faster rank has finished
                 break
             marks.append(time.process_time())
     of_ranks = session.comm.allgather(np.diff(marks[N_WARM_UP - 1 :]))
-    return [float(np.mean(times)) for times in zip(*of_ranks, strict=False)]
+    return {
+        "seconds": [float(np.mean(times)) for times in zip(*of_ranks, strict=False)],
+        "change": (_sample(module) - first).tolist(),
+        "mib": max(session.comm.allgather(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)) / 1024,
+    }
+
+
+def _sample(module: nn.Module) -> torch.Tensor:
+    return torch.cat([one.detach().view(-1)[::SAMPLE_STRIDE] for one in module.parameters()])
 
 
 def batches_per_second(session: Session, model: str, method: str, slowness: int, seconds: float) -> float:
@@ -119,14 +132,6 @@ def batches_per_second(session: Session, model: str, method: str, slowness: int,
             ends.append(time.perf_counter())
     timed = ends[N_WARM_UP - 1 :]
     return float(session.comm.allreduce((len(timed) - 1) / (timed[-1] - timed[0]) if len(timed) > 1 else 0.0))
-
-
-def peak_memory(session: Session, model: str, method: str) -> float:
-    """Return the largest resident memory of a rank from start to end, in MiB."""
-    with _training(session, model, method) as (_, step):
-        for _ in range(N_WARM_UP + 2):
-            step()
-    return float(max(session.comm.allgather(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)) / 1024)
 
 
 def _is_over(own: bool, method: str) -> bool:
