@@ -14,7 +14,6 @@ from typing import Any
 
 import goco_mpi
 from benchmarks.measuring import Row, Setup, figure
-from goco_mpi.core.schedule import groups
 from goco_mpi.errors import InputError
 
 N_STEPS, N_WARM_UP, LEARNING_RATE = 400, 20, 0.01
@@ -35,6 +34,9 @@ def measure(setup: Setup) -> Iterator[Row]:
 
 def _loss(text: bytes, n_ranks: int, seed: int, kind: str) -> float:
     """Return the held-out loss of one simulation. Each rank owns one shard."""
+    from goco_mpi.torch.gossip_steps import default_graph
+
+    model = _model(text, seed)
     tables: dict[str, Any] = {
         "seed": seed,
         "rounds": N_STEPS,
@@ -43,10 +45,10 @@ def _loss(text: bytes, n_ranks: int, seed: int, kind: str) -> float:
         "record": {"every": N_STEPS},
     }
     if kind == "goco":
-        rounds = groups(n_ranks, 4 if n_ranks > 4 else 2).rounds
+        rounds = default_graph(n_ranks, n_bytes=4 * len(model.x0)).rounds
         links = [[[*link, weight] for link, weight in one.items()] for one in rounds]
         tables["topology"] = {"kind": "schedule", "schedule": links}
-    return float(goco_mpi.simulate(tables, n_ranks, model=_model(text, seed)).history[-1]["test_loss"])
+    return float(goco_mpi.simulate(tables, n_ranks, model=model).history[-1]["test_loss"])
 
 
 def _model(text: bytes, seed: int) -> Any:

@@ -17,7 +17,7 @@ from typing import Any
 
 import torch
 
-from goco_mpi.core.schedule import groups
+from goco_mpi.core.schedule import Schedule, groups
 from goco_mpi.errors import InputError
 from goco_mpi.mpi.loop_files import LoopFiles
 from goco_mpi.mpi.process.start import thread_advice
@@ -89,7 +89,7 @@ class GossipSteps:
         shards_differ = any(not sampler.has_random_shards for sampler in samplers)
         moments = SecondMoments(self._mixed if shards_differ else [], self._trained.optimizers)
         method = ParameterGossip(self._mixed, self._gain, moments, bfloat16)
-        schedule = groups(session.size, 4 if session.size > 4 and method.n_bytes <= MAX_BYTES_IN_FOURS else 2)
+        schedule = default_graph(session.size, method.n_bytes)
         moments.period = len(schedule.rounds)
         self._max_delay = MIN_GAP + 2 * len(schedule.rounds)
         self._best = [one for one in state.followers if isinstance(one, BestModel)]
@@ -370,6 +370,11 @@ class GossipSteps:
             say(f"{text}. Any data that only this rank draws have too little weight. Use goco_mpi.torch.Sampler.")
         if self._session.root and not all(sampler.is_even for sampler in self._samplers):
             say("some samples have too little weight, as all their holders were slow. Raise replicas of the Sampler.")
+
+
+def default_graph(n_ranks: int, n_bytes: int) -> Schedule:
+    """Return the groups in which the ranks average messages of a size."""
+    return groups(n_ranks, 4 if n_ranks > 4 and n_bytes <= MAX_BYTES_IN_FOURS else 2)
 
 
 def _largest_rate(optimizer: torch.optim.Optimizer) -> float:
