@@ -1,13 +1,16 @@
 """A job ends with its model although a rank never comes back, and a healthy job is left alone."""
 
+import gzip
 import inspect
 import os
 import shutil
 import signal
 import time
+import zipfile
 from pathlib import Path
 
 import freezing_rank
+import h5py
 import numpy as np
 import pytest
 from experiment_tables import plain
@@ -284,6 +287,55 @@ else:
     job = start(program, n_ranks=4)
     assert job.wait() == 75, job.log
     assert [(job.directory / f"late{rank}").read_text() for rank in (2, 3)] == ["done", "done"]
+
+
+@pytest.mark.medium
+def test_an_abort_follows_all_exit_functions_and_the_closing_of_files(start):
+    program = """
+import atexit, gzip, os, signal, time, zipfile
+
+def write_last():
+    time.sleep(1.5 * rank)
+    log.write("last")
+
+atexit.register(write_last)
+import goco_mpi, h5py
+from mpi4py import MPI
+rank = MPI.COMM_WORLD.rank
+log = gzip.open(f"{rank}.gz", "wt")
+archive, arrays = zipfile.ZipFile(f"{rank}.zip", "w"), h5py.File(f"{rank}.h5", "w")
+with goco_mpi.standby_sum(float, range(4)) as total:
+    if rank == 1:
+        os.kill(os.getpid(), signal.SIGSTOP)
+    arrays["total"] = total()
+archive.writestr("name", "content")
+"""
+    job = start(program, n_ranks=3)
+    assert job.wait() == 75, job.log
+    for rank in 0, 2:
+        assert gzip.decompress((job.directory / f"{rank}.gz").read_bytes()) == b"last"
+        assert zipfile.Path(job.directory / f"{rank}.zip", "name").read_text() == "content"
+        with h5py.File(job.directory / f"{rank}.h5") as arrays:
+            assert arrays["total"][()] == 6
+
+
+@pytest.mark.medium
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("call", "ending"), [("COMM_WORLD.Barrier", "SIGALRM ends"), ("Finalize", "exit code 75")])
+def test_an_exit_function_that_needs_an_excluded_rank_does_not_hang_the_job(start, call, ending):
+    program = f"""
+import atexit, os, signal
+from mpi4py import MPI
+atexit.register(MPI.{call})
+import goco_mpi
+with goco_mpi.standby_sum(float, range(4)) as total:
+    if MPI.COMM_WORLD.rank == 1:
+        os.kill(os.getpid(), signal.SIGSTOP)
+    total()
+"""
+    job = start(program, n_ranks=3)
+    assert job.wait() != 0, job.log
+    assert ending in job.log
 
 
 @pytest.mark.medium

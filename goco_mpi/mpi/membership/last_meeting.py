@@ -6,12 +6,12 @@ Some cases remain open:
   with the code 75 or by SIGALRM. That signal also ends a healthy job whose shutdown takes 9 s longer than the timeout.
 - If a program only uses communicators of some ranks, one group's abort waits for the others under ``mpiexec``, but not
   under ``srun``. With ULFM, the job may hang instead.
+- An abort only flushes the files that a module other than the script keeps open, or a group without absent ranks.
 - With ULFM, a job hangs after an exception if three or more ranks are unresponsive, or make no call on all ranks.
 """
 
 import contextlib
 import gc
-import io
 import math
 import signal
 import sys
@@ -30,8 +30,9 @@ from goco_mpi.mpi.membership.watchdog import watchdog
 from goco_mpi.mpi.process import launcher, process_failures
 from goco_mpi.mpi.process.mpi_abort import abort_job, exit_delay_s, flush_output
 from goco_mpi.mpi.process.polling import MAX_PAUSE_S
+from goco_mpi.mpi.process.shutdown import after_exit_functions, delete_variables, flush_files
 from goco_mpi.mpi.process.start import MPI, REQUESTED_LEVEL
-from goco_mpi.protocol.membership.limits import VARIABLE, Phase
+from goco_mpi.protocol.membership.limits import NEEDED_S, VARIABLE, Phase
 
 EXCLUSION_CODE = 75
 """Exit code of a program that has excluded ranks, whose own work may be missing: EX_TEMPFAIL of sysexits.h."""
@@ -80,9 +81,10 @@ def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, meet_oth
         meet_others()
     if absent:
         flush_files()
-        _meet(groups, code)
-        is_first = all(one.rules.rank < min(one.rules.reports, default=math.inf) for one in groups)
-        _end_without_absent(code or (0 if is_command else EXCLUSION_CODE), is_first)
+        if is_command or is_finalizing:
+            _abort_together(groups, code or (0 if is_command else EXCLUSION_CODE))
+        _abort_after_exit_functions(groups, code or EXCLUSION_CODE)
+        return
     answers.end()
     for presence in tuple(presences):
         presence.close()
@@ -98,10 +100,7 @@ def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, meet_oth
             gc.freeze()
     if has_whole_job:  # no thread of Python runs during the finalize
         # A program may still have to run the `atexit` functions from before its import of goco_mpi.
-        limit_s = min(one.limit_s(Phase.EXIT if is_command else Phase.SET_UP) for one in groups)
-        signal.signal(signal.SIGALRM, signal.SIG_DFL)
-        signal.alarm(math.ceil(min(limit_s + EXIT_S, 1e9)))
-        _announce_alarm(limit_s + EXIT_S)
+        _set_alarm(groups, Phase.EXIT if is_command else Phase.SET_UP)
     # With ULFM, mpi4py does not finalize. Open MPI 5.0 may wait there for failed ranks forever (its issue 11404). If a
     # process ends without it, mpiexec counts it as failed, too, and returns the exit code of the others.
     is_ours = REQUESTED_LEVEL is not None and launcher.requests_fault_tolerance()
@@ -137,8 +136,11 @@ def making_communicator(limit_s: Callable[[], float]) -> AbstractContextManager[
     )
 
 
-def _announce_alarm(seconds: float) -> None:
-    """Explain the signal shortly before it comes, if Python still runs then."""
+def _set_alarm(groups: list[Presence], phase: Phase) -> None:
+    """End this rank by a signal after the timeout of a phase. Explain that shortly before, if Python still runs."""
+    seconds = min((one.limit_s(phase) for one in groups), default=NEEDED_S) + EXIT_S
+    signal.signal(signal.SIGALRM, signal.SIG_DFL)
+    signal.alarm(math.ceil(min(seconds, 1e9)))
     text = f"goco: SIGALRM ends this rank, as its exit takes {seconds:g} s. Raise {VARIABLE} if that is expected."
     timer = threading.Timer(min(seconds - 1.0, threading.TIMEOUT_MAX), _print, [text])
     timer.daemon = True
@@ -156,8 +158,24 @@ def _meet(groups: list[Presence], code: int) -> int:
     return code
 
 
-def _end_without_absent(code: int, is_first: bool) -> NoReturn:
-    """End the job on the first rank. The others stay, as the launcher would take their exit for a failure."""
+def _abort_after_exit_functions(groups: list[Presence], code: int) -> None:
+    """Let the `atexit` functions from before the import of goco_mpi run, close the program's files, and abort."""
+
+    def end(*_: object) -> NoReturn:
+        delete_variables()
+        flush_files()
+        signal.alarm(0)  # the meeting has its own timeout
+        _abort_together(groups, code)
+
+    _set_alarm(groups, Phase.EXIT)  # one of them may wait for an absent rank,
+    MPI.COMM_SELF.Set_attr(MPI.Comm.Create_keyval(delete_fn=end), True)  # or finalize MPI
+    after_exit_functions(end)
+
+
+def _abort_together(groups: list[Presence], code: int) -> NoReturn:
+    """Meet, and end the job on the first rank. The others stay, as the launcher would take their exit for a failure."""
+    _meet(groups, code)
+    is_first = all(one.rules.rank < min(one.rules.reports, default=math.inf) for one in groups)
     answers.end()
     has_ulfm = process_failures.is_fault_tolerant()  # an abort then ends only its own rank
     aborts = (is_first or not has_ulfm) and process_failures.needs_abort(code, absent)
@@ -168,16 +186,6 @@ def _end_without_absent(code: int, is_first: bool) -> NoReturn:
     else:
         time.sleep((SPARE_S / 2 if has_ulfm else SPARE_S) + exit_delay_s(MPI.COMM_WORLD.Get_rank()))
     abort_job(MPI.COMM_WORLD, code, only_exits=not aborts)
-
-
-def flush_files() -> None:
-    """Write what the program has left in open files. Python would do that later, but an abort does not."""
-    kinds = io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom
-    for one in gc.get_objects():
-        if type(one) in kinds:
-            with contextlib.suppress(OSError, ValueError):
-                if one.writable():
-                    one.flush()
 
 
 def write_end_file(code: int, silent: Mapping[int, str]) -> None:

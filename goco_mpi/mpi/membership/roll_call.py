@@ -15,6 +15,7 @@ from goco_mpi.mpi.membership.presence import Presence, absent, answers, lock, pr
 from goco_mpi.mpi.membership.waiting import ADVICE, RankWait, limit_of_environment, notices
 from goco_mpi.mpi.process import launcher, process_failures
 from goco_mpi.mpi.process.polling import wait
+from goco_mpi.mpi.process.shutdown import flush_files
 from goco_mpi.mpi.process.start import LAUNCH, MPI
 from goco_mpi.protocol.membership import limits
 from goco_mpi.protocol.membership.limits import Phase
@@ -98,7 +99,7 @@ class RollCall:
         """
         if not self._has_published_end:
             return
-        last_meeting.flush_files()
+        flush_files()
         for rank in (self._rank, *absent):
             _publish(FLUSHED, rank)
         known = absent.union(*(one.job_ranks for one in presences if one.meets_at_exit))
