@@ -22,7 +22,7 @@ def measure(setup: Setup) -> Iterator[Row]:
 
     setup, n_steps = dataclasses.replace(setup, n_ranks=2), 2 * setup.repeats
     for model in MODELS:
-        for method in setup.ways or METHODS:
+        for method in METHODS:
             ours, ddp = (setup.call(steps, model=model, n_steps=n_steps, method=one) for one in (method, "ddp"))
             ratios = [own / other for own, other in zip(ours["seconds"], ddp["seconds"], strict=False)]
             yield figure(f"{model}: processor time of a step, {method} / DDP", ratios, at_most=1.05)

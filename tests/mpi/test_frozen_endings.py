@@ -290,18 +290,27 @@ else:
 
 
 @pytest.mark.medium
-def test_an_abort_follows_all_exit_functions_and_the_closing_of_files(start):
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("last_line", ["", "write_last(); MPI.Finalize()"])
+def test_an_abort_follows_all_exit_functions_and_the_closing_of_files(start, last_line):
     program = """
-import atexit, gzip, os, signal, time, zipfile
+import atexit, gzip, multiprocessing, os, signal, threading, time, zipfile
+
+def watch():
+    while rank >= 0:
+        time.sleep(0.01)
 
 def write_last():
-    time.sleep(1.5 * rank)
+    (child := multiprocessing.get_context("fork").Process()).start()
+    child.join()
+    time.sleep(rank)
     log.write("last")
 
 atexit.register(write_last)
 import goco_mpi, h5py
 from mpi4py import MPI
 rank = MPI.COMM_WORLD.rank
+threading.Thread(target=watch, daemon=True).start()
 log = gzip.open(f"{rank}.gz", "wt")
 archive, arrays = zipfile.ZipFile(f"{rank}.zip", "w"), h5py.File(f"{rank}.h5", "w")
 with goco_mpi.standby_sum(float, range(4)) as total:
@@ -310,8 +319,9 @@ with goco_mpi.standby_sum(float, range(4)) as total:
     arrays["total"] = total()
 archive.writestr("name", "content")
 """
-    job = start(program, n_ranks=3)
+    job = start(program + last_line, n_ranks=3)
     assert job.wait() == 75, job.log
+    assert "Traceback" not in job.log
     for rank in 0, 2:
         assert gzip.decompress((job.directory / f"{rank}.gz").read_bytes()) == b"last"
         assert zipfile.Path(job.directory / f"{rank}.zip", "name").read_text() == "content"

@@ -81,9 +81,9 @@ def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, meet_oth
         meet_others()
     if absent:
         flush_files()
-        if is_command or is_finalizing:
-            _abort_together(groups, code or (0 if is_command else EXCLUSION_CODE))
-        _abort_after_exit_functions(groups, code or EXCLUSION_CODE)
+        if is_command:
+            _abort_together(groups, code)
+        _abort_after_exit_functions(groups, code or EXCLUSION_CODE, is_finalizing)
         return
     answers.end()
     for presence in tuple(presences):
@@ -136,8 +136,8 @@ def making_communicator(limit_s: Callable[[], float]) -> AbstractContextManager[
     )
 
 
-def _set_alarm(groups: list[Presence], phase: Phase) -> None:
-    """End this rank by a signal after the timeout of a phase. Explain that shortly before, if Python still runs."""
+def _set_alarm(groups: list[Presence], phase: Phase) -> threading.Timer:
+    """End this rank by a signal after the timeout of a phase; return the timer that explains it shortly before."""
     seconds = min((one.limit_s(phase) for one in groups), default=NEEDED_S) + EXIT_S
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.alarm(math.ceil(min(seconds, 1e9)))
@@ -146,6 +146,7 @@ def _set_alarm(groups: list[Presence], phase: Phase) -> None:
     timer.daemon = True
     with contextlib.suppress(RuntimeError):  # Python may start no thread at its exit
         timer.start()
+    return timer
 
 
 def _meet(groups: list[Presence], code: int) -> int:
@@ -158,17 +159,20 @@ def _meet(groups: list[Presence], code: int) -> int:
     return code
 
 
-def _abort_after_exit_functions(groups: list[Presence], code: int) -> None:
+def _abort_after_exit_functions(groups: list[Presence], code: int, is_finalizing: bool) -> None:
     """Let the `atexit` functions from before the import of goco_mpi run, close the program's files, and abort."""
 
     def end(*_: object) -> NoReturn:
         delete_variables()
         flush_files()
         signal.alarm(0)  # the meeting has its own timeout
+        notice.cancel()
         _abort_together(groups, code)
 
-    _set_alarm(groups, Phase.EXIT)  # one of them may wait for an absent rank,
-    MPI.COMM_SELF.Set_attr(MPI.Comm.Create_keyval(delete_fn=end), True)  # or finalize MPI
+    notice = _set_alarm(groups, Phase.EXIT)  # a function or a finalizer may wait for an absent rank
+    if is_finalizing:  # that call would never return
+        end()
+    MPI.COMM_SELF.Set_attr(MPI.Comm.Create_keyval(delete_fn=end), True)  # an exit function may make that call
     after_exit_functions(end)
 
 

@@ -4,19 +4,22 @@ import atexit
 import contextlib
 import gc
 import io
+import os
 import sys
+import threading
 from collections.abc import Callable
 from types import FunctionType, ModuleType
 
 
 class _OnRelease:
-    """Calls a function when it is freed."""
+    """Calls a function when it is freed, but not in a forked child, which frees its exit functions at once."""
 
     def __init__(self, action: Callable[[], object]) -> None:
-        self._action = action
+        self._action, self._process = action, os.getpid()
 
     def __del__(self) -> None:
-        self._action()
+        if os.getpid() == self._process:
+            self._action()
 
 
 def after_exit_functions(action: Callable[[], object]) -> None:
@@ -39,6 +42,7 @@ def delete_variables() -> None:
 
     Modules, classes and functions stay, as finalizers may use them.
     """
+    threading.excepthook = lambda _: None  # daemon threads that miss a variable would end in a normal exit too
     variables = vars(sys.modules["__main__"])
     for name in reversed(list(variables)):
         if not (name.startswith("__") or issubclass(type(variables.get(name)), ModuleType | FunctionType | type)):
