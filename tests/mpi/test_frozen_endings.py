@@ -291,19 +291,21 @@ else:
 
 @pytest.mark.medium
 @pytest.mark.variants("all")
-@pytest.mark.parametrize("last_line", ["", "write_last(); MPI.Finalize()"])
-def test_an_abort_follows_all_exit_functions_and_the_closing_of_files(start, last_line):
+@pytest.mark.parametrize("last_line", ["", "log.write('last'); MPI.Finalize()"])
+def test_an_abort_follows_all_exit_functions_and_the_closing_of_files(start, tmp_path, last_line):
+    os.mkfifo(tmp_path / "pipe")
     program = """
-import atexit, gzip, multiprocessing, os, signal, threading, time, zipfile
+import atexit, gzip, multiprocessing, os, signal, threading, zipfile
 
 def watch():
     while rank >= 0:
-        time.sleep(0.01)
+        os.sched_yield()
 
 def write_last():
     (child := multiprocessing.get_context("fork").Process()).start()
     child.join()
-    time.sleep(rank)
+    if rank == 2:
+        pipe.read()  # until rank 0 closes its files
     log.write("last")
 
 atexit.register(write_last)
@@ -311,6 +313,7 @@ import goco_mpi, h5py
 from mpi4py import MPI
 rank = MPI.COMM_WORLD.rank
 threading.Thread(target=watch, daemon=True).start()
+pipe = None if rank == 1 else open("../pipe", "r" if rank else "w")
 log = gzip.open(f"{rank}.gz", "wt")
 archive, arrays = zipfile.ZipFile(f"{rank}.zip", "w"), h5py.File(f"{rank}.h5", "w")
 with goco_mpi.standby_sum(float, range(4)) as total:
