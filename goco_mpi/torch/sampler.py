@@ -527,7 +527,8 @@ def _require_same(datasets: Sequence[dict[str, Any]]) -> None:
             raise InputError(
                 f"dataset must be the same on all ranks, as the Sampler divides it. Rank {rank} has {found}. "
                 "Create, shuffle and split the dataset with a fixed seed. If a rank only has the samples of its own "
-                'shards, pass shards="in_order". If each rank has a dataset of its own, leave the Sampler out.'
+                'shards, pass shards="in_order". If each rank has a dataset of its own, leave the Sampler out, and '
+                "pass wait=True to DataParallel, as no other rank can draw the samples of a slow one."
             )
 
 

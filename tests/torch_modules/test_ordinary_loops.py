@@ -304,7 +304,7 @@ def test_synchronized_batch_norm_is_allowed_while_frozen(session):
 def test_ranks_with_different_datasets_are_refused(session):
     rows = torch.randn(60, 4, generator=torch.Generator().manual_seed(int(session.rank == 2)))  # as without a seed
     for dataset, found in (rows, "other values"), (range(60 + (session.rank == 2)), "61 samples, and rank 0 has 60"):
-        with pytest.raises(InputError, match=f"Rank 2 has {found}.* with a fixed seed"):
+        with pytest.raises(InputError, match=f"Rank 2 has {found}.* with a fixed seed.* of its own.* wait=True"):
             DataParallel(*linear(), Sampler(dataset), comm=session.comm.plain)
 
 
