@@ -2,6 +2,8 @@
 
 import copy
 import math
+import subprocess
+import sys
 import time
 
 import numpy as np
@@ -466,3 +468,9 @@ def test_second_moments_are_averaged_if_the_shards_are_in_order(session, gossip,
     found = optimizer.state[module.weight]["exp_avg_sq"].flatten()
     session.barrier()
     np.testing.assert_allclose(found, expected[session.rank], rtol=0.02)
+
+
+def test_the_rounds_of_a_loop_import_no_reader_of_experiments():
+    program = "import sys, goco_mpi.run.gossip.program_rounds; print('goco_mpi.config' in sys.modules)"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120)
+    assert done.stdout == "False\n", done.stderr

@@ -3,8 +3,8 @@
 import contextlib
 import time
 from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING
 
-from goco_mpi.config.layout import Layout
 from goco_mpi.core.exchange.gossip_exchange import GossipExchange, GossipOptions
 from goco_mpi.core.exchange.grace import Unevenness
 from goco_mpi.core.exchange.wait_policy import message_deadline
@@ -14,6 +14,9 @@ from goco_mpi.mpi.membership.presence import answers
 from goco_mpi.mpi.process.start import MPI
 from goco_mpi.mpi.session import Session
 from goco_mpi.run.gossip.gossip_transport import FaultTolerantTransport, GossipTransport
+
+if TYPE_CHECKING:
+    from goco_mpi.config.layout import Layout
 
 
 @contextlib.contextmanager
