@@ -31,24 +31,21 @@ class DatasetCheck:
     def __init__(self, dataset: Sized | None, size: int) -> None:
         self._dataset, self._size = dataset, size
         self._first = _sums(dataset, size)
-        self._has_common_size = self._has_common_rows = True
+        self._has_common_rows = True
 
     def __getstate__(self) -> dict[str, Any]:
         return {**vars(self), "_dataset": None}
 
     def state(self) -> dict[str, Any]:
         """Return what is the same on all ranks, and has not changed since the start."""
-        state: dict[str, Any] = {"size": self._size} if self._has_common_size else {}
+        state: dict[str, Any] = {"size": self._size}
         if self._first and self._has_common_rows and _agree(self._first, _sums(self._dataset, self._size)):
             state["sums"] = {name: list(pair) for name, pair in self._first.items()}
         return state
 
     def keep_common(self, states: Sequence[Mapping[str, Any]]) -> None:
         """Take in the `state` of all ranks. One rank saves it for all, so it must not have what differs."""
-        self._has_common_size = all(one.get("size") == self._size for one in states)
-        self._has_common_rows = self._has_common_size and all(
-            "sums" in one and _agree(one["sums"], states[0]["sums"]) for one in states
-        )
+        self._has_common_rows = all("sums" in one and _agree(one["sums"], states[0]["sums"]) for one in states)
 
     def difference(self, saved: Mapping[str, Any]) -> str | None:
         """Return how the dataset differs from that of a saved `state`, if it does."""

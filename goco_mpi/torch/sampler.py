@@ -496,7 +496,7 @@ def compare_samplers(session: "Session", samplers: Sequence[Sampler]) -> list[st
     Raises
     ------
     InputError
-        If ranks with random shards have different seeds or datasets. Some samples would then be in none.
+        If the lengths differ, or with random shards the seeds or the values. Some samples would then be in no shard.
     """
     notices = []
     for sampler in samplers:
@@ -506,8 +506,7 @@ def compare_samplers(session: "Session", samplers: Sequence[Sampler]) -> list[st
         )
         if len(set(seeds)) > 1:
             raise InputError("Sampler needs the same seed and the same shards on all ranks. Do not add the rank to it.")
-        if sampler.has_random_shards:
-            _require_same(datasets)
+        _require_same(datasets if sampler.has_random_shards else [{"size": one["size"]} for one in datasets])
         sampler._data.keep_common(datasets)
         if sampler._stated_length not in (None, sampler._length):
             notices.append(
@@ -526,9 +525,9 @@ def _require_same(datasets: Sequence[dict[str, Any]]) -> None:
                 found = "other values than rank 0, or another order of its samples"
             raise InputError(
                 f"dataset must be the same on all ranks, as the Sampler divides it. Rank {rank} has {found}. "
-                "Create, shuffle and split the dataset with a fixed seed. If a rank only has the samples of its own "
-                'shards, pass shards="in_order". If each rank has a dataset of its own, leave the Sampler out, and '
-                "pass wait=True to DataParallel, as no other rank can draw the samples of a slow one."
+                "Create, shuffle and split the dataset with a fixed seed. If a rank can only read its own shards of "
+                'the whole dataset, pass shards="in_order". If each rank has a dataset of its own, use the default '
+                "method with wait=True and no Sampler; for unequal lengths put `with parallel.join():` around the loop."
             )
 
 

@@ -308,6 +308,12 @@ def test_ranks_with_different_datasets_are_refused(session):
             DataParallel(*linear(), Sampler(dataset), comm=session.comm.plain)
 
 
+def test_shards_in_order_need_the_same_length_on_all_ranks(session):
+    sampler = Sampler(range(60 + 9 * (session.rank == 2)), shards="in_order")
+    with pytest.raises(InputError, match=r"Rank 2 has 69 samples, and rank 0 has 60.*parallel.join"):
+        DataParallel(*linear(), sampler, comm=session.comm.plain).finish()
+
+
 def test_random_shards_of_other_seeds_are_refused(session):
     with pytest.raises(InputError, match="the same seed"):
         DataParallel(*linear(), Sampler(range(60), seed=session.rank), comm=session.comm.plain)
