@@ -232,7 +232,7 @@ class GossipSteps:
         self.is_stopped |= self.is_awaited and not self.has_meetings
 
     def _known_step(self) -> int:
-        return self._notes.mean_steps if self.schedules.follow_samples else self._notes.most_steps
+        return self._notes.mean_steps if self._notes.follow_samples else self._notes.most_steps
 
     def _ends_round(self, optimizer: torch.optim.Optimizer) -> bool:
         """Return whether a round ends with this step. Of several optimizers, that is the one with the most steps."""
@@ -263,7 +263,8 @@ class GossipSteps:
         self._statistics.count(rounds.step)
         is_timely = rounds.n_catch_ups == self._n_catch_ups and not rounds.is_coming_back
         self._n_catch_ups = rounds.n_catch_ups
-        notes.post(rounds.step, is_timely, list(map(_largest_rate, self._passed)), self._values)
+        rates = list(map(_largest_rate, self._passed))
+        notes.post(rounds.step, rates, self._values, is_timely=is_timely, follows_samples=self.schedules.follow_samples)
         notes.read(rounds.after_step())
         for sampler in self._samplers:
             if rounds.step > self._round_before + self._max_delay and sampler.skip_missed_epochs():

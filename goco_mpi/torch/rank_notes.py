@@ -18,8 +18,9 @@ from goco_mpi.torch.logged_means import MAX_VALUES
 from goco_mpi.torch.sample_division import Place
 from goco_mpi.torch.sampler import Sampler
 
-STEPS, ROUND, TIMELY_ROUND = range(3)
-"""The first rows of the table: a rank's steps, the round of the last one, and that of the last one in time."""
+STEPS, ROUND, TIMELY_ROUND, FOLLOWS_SAMPLES = FIRST_ROWS = range(4)
+"""The first rows of the table: a rank's steps, the round of the last one, that of the last one in time, and whether it
+has seen a schedule follow the samples."""
 PLACE_SIZE, PLACES_PER_SHARD = 4, 2
 """The numbers of a `goco_mpi.torch.sample_division.Place`, and how many a rank reports for each of its shards."""
 
@@ -66,19 +67,21 @@ class RankNotes:
         self._parameters = parameters
         of_samplers = (len(one.held_shards) * (2 + PLACES_PER_SHARD * PLACE_SIZE) for one in samplers)
         sizes = n_rates, 2 * len(best), MAX_VALUES, math.ceil(len(parameters) / 8), *of_samplers
-        ends = itertools.accumulate(sizes, initial=TIMELY_ROUND + 1)
+        ends = itertools.accumulate(sizes, initial=len(FIRST_ROWS))
         rows = list(itertools.starmap(slice, itertools.pairwise(ends)))
         self._rates, self._losses, self._values, self._trainable, *self._samples = rows
         self.table = LatestValues(n_ranks, math.nan, width=rows[-1].stop - 1)
         self._view = self.table.entries.copy()
-        self._view[: TIMELY_ROUND + 1] = 0.0
+        self._view[FIRST_ROWS] = 0.0
         self._drawn = np.zeros((len(samplers), n_ranks))
         self._counted: list[dict[tuple[int, int], float]] = [{} for _ in samplers]
 
-    def post(self, round_: int, is_timely: bool, rates: Sequence[float], values: Sequence[float]) -> None:
+    def post(
+        self, round_: int, rates: Sequence[float], values: Sequence[float], *, is_timely: bool, follows_samples: bool
+    ) -> None:
         """Note a step of this rank, with the samples that it has drawn for it."""
         note = np.full(len(self._view), math.nan)
-        note[STEPS], note[ROUND] = self.n_own_steps + 1, round_
+        note[STEPS], note[ROUND], note[FOLLOWS_SAMPLES] = self.n_own_steps + 1, round_, follows_samples
         note[TIMELY_ROUND] = round_ if is_timely else self._view[TIMELY_ROUND, self._rank]
         note[self._rates] = rates
         note[self._losses] = [number for one in self._best for number in (one.loss, one.epoch)]
@@ -119,6 +122,11 @@ class RankNotes:
     def most_steps(self) -> int:
         """Number of steps of the rank that has made the most."""
         return int(self._view[STEPS].max())
+
+    @property
+    def follow_samples(self) -> bool:
+        """Whether a schedule follows the samples on some rank. One that stalled in its first batches cannot tell."""
+        return bool(self._view[FOLLOWS_SAMPLES].any())
 
     @property
     def mean_steps(self) -> int:

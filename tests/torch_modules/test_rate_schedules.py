@@ -2,6 +2,7 @@
 
 import contextlib
 import copy
+import itertools
 import math
 
 import pytest
@@ -291,3 +292,22 @@ def test_a_loop_that_goes_by_the_step_reaches_the_end_of_its_schedule(session, m
             break
     parallel.finish()
     assert optimizer.param_groups[0]["lr"] < 0.01 * 0.1
+
+
+@pytest.mark.mpi(min_size=3)
+def test_a_rank_that_stalls_before_it_knows_its_schedule_counts_steps_as_the_others(session):
+    comm = session.comm.plain
+    sampler = Sampler(range(400 * comm.size), comm=comm)
+    loader = DataLoader(range(400 * comm.size), 4, sampler=sampler)
+    model, optimizer, schedule = parts("cosine", len(loader))
+    parallel = DataParallel(model, optimizer, schedule, sampler, method="goco", comm=comm)
+    batches, own_steps = iter(loader), (1, 1) if comm.rank == 2 else (30, 0)
+    for n_steps in own_steps:
+        for _ in itertools.islice(batches, n_steps):
+            model(torch.ones(1)).backward()
+            optimizer.step()
+            schedule.step()
+        comm.Barrier()
+    step, n_all = parallel.step, comm.allreduce(sum(own_steps))
+    parallel.finish()
+    assert step <= math.ceil(n_all / comm.size)
