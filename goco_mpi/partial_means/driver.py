@@ -21,6 +21,7 @@ from goco_mpi.partial_means.rules.step_orders import Waiting
 from goco_mpi.partial_means.rules.step_sum import Gradient
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.membership.limits import Phase
+from goco_mpi.protocol.own_data import NOTICE, OwnData
 from goco_mpi.record.loop_directory import OWN_DATA_ADVICE, low_count_text
 
 SEND_LIMIT_S = 0.05
@@ -50,6 +51,8 @@ class PartialMeans:
         Directory for the record of the run.
     force : bool
         Whether to replace an earlier record.
+    has_replicas : bool
+        Whether other ranks are known to draw the samples of a late one.
 
     Attributes
     ----------
@@ -65,10 +68,12 @@ class PartialMeans:
         halves: bool = False,
         out: str | Path | None = None,
         force: bool = False,
+        has_replicas: bool = False,
     ) -> None:
         exit_after_signal()
         self._session = session
         self.protocol = PartialMean(session.rank, session.size, state, clock=time.perf_counter, halves=halves)
+        self.protocol.own_data = None if has_replicas else OwnData()
         connect = FaultTolerantBroadcast if session.fault_tolerant else BroadcastTransport
         self._transport = connect(session.comm.Dup(), self.protocol, session.poll_s, room_for=self.protocol.room_for)
         self.siblings: list[PartialMeans] = []
@@ -152,6 +157,9 @@ class PartialMeans:
         if is_mean:
             self._n_counted += 1
             self._send_rest()
+        if self.protocol.own_data is not None and self.protocol.own_data.is_found:
+            self.protocol.own_data = None
+            sys.stderr.write(NOTICE.format(rank=self._session.rank))
         if self._files is not None:
             self._files.average_ended(is_mean)
         return is_mean

@@ -124,7 +124,7 @@ class DataParallel:
             halves = bfloat16 or all(
                 one.grad_dtype == torch.bfloat16 for one in module.parameters() if one.requires_grad
             )
-            means = PartialMeans(self._session, StateParts(state), halves, out, force)
+            means = PartialMeans(self._session, StateParts(state), halves, out, force, has_replicas=bool(samplers))
             self._steps = ParallelSteps(self._session, module, state, samplers, means)
             self._steps.waits = wait
             for other in siblings:

@@ -5,7 +5,7 @@
     after it                 send the parameters, wait up to the deadline, and mix
 
 The `Sampler` does the coding: each shard has replicas, and a rank draws from the one that all have seen least. So the
-loss needs no weights.
+loss needs no weights. Without a `Sampler`, all ranks keep the pace of a slow one that has data of its own.
 """
 
 import contextlib
@@ -32,6 +32,7 @@ from goco_mpi.torch.equal_state import say, values_for
 from goco_mpi.torch.gossip_end import RankEnd, end_equal
 from goco_mpi.torch.logged_means import LoggedMeans
 from goco_mpi.torch.loop_hooks import LoopHooks
+from goco_mpi.torch.own_data_pace import OwnDataPace
 from goco_mpi.torch.parameter_gossip import ParameterGossip
 from goco_mpi.torch.rank_notes import RankNotes
 from goco_mpi.torch.running_statistics import RunningStatistics
@@ -49,9 +50,16 @@ MAX_UNSEEN_UPDATES = 20
 """Backward passes with changed parameters, before any ``optimizer.step()``, after which a loop is refused."""
 MAX_STEP_LAG = 3
 """Steps by which ``step`` may lag, so that it passes through every number on a rank that keeps pace."""
+MAX_VOID = 0.1
+"""Part of its steps that a rank may make after the end without a notice, as ranks with equal work drift apart."""
 FINISH, MEETING = "finish()", "the end of a step"
 """The purposes for which the ranks get the same state."""
 REFUSED = "DataParallel(method='goco') {}. {}"
+UNEVEN_SHARDS = "some samples have too little weight, as all their holders were slow. Raise replicas of the Sampler."
+VOID_STEPS = (
+    "another rank has finished first, so the last {n_steps} steps of rank {rank} had no effect. Leave the loop if "
+    "parallel.finished. To use all batches of all ranks, leave out method, and use `with parallel.join():`."
+)
 
 
 class GossipSteps:
@@ -86,7 +94,7 @@ class GossipSteps:
         session.on_all_ranks(self._check)
         exit_after_signal()
         self._gain = StepGain(self._mixed, session.size)
-        shards_differ = any(not sampler.has_random_shards for sampler in samplers)
+        shards_differ = not samplers or any(not sampler.has_random_shards for sampler in samplers)
         moments = SecondMoments(self._mixed if shards_differ else [], self._trained.optimizers)
         method = ParameterGossip(self._mixed, self._gain, moments, bfloat16)
         schedule = default_graph(session.size, method.n_bytes)
@@ -119,8 +127,9 @@ class GossipSteps:
         self._replaced: list[tuple[dict[str, Any], str, Any, Any]] = []
         self._fingerprints: set[int] = set()
         self._values: list[float] = []
-        self._n_catch_ups = self._round_before = self.step = 0
+        self._n_catch_ups = self._round_before = self._n_void = self.step = 0
         self.has_meetings = self.is_stopped = self._is_settled = False
+        self._pace = OwnDataPace(session.rank)
         self._hooks = LoopHooks(self._trained, self)
 
     def _check(self) -> None:
@@ -197,9 +206,7 @@ class GossipSteps:
         self._stepping = optimizer
         _refuse_line_search(optimizer)
         if self._ends_round(optimizer) and not self.is_awaited:
-            self._rounds.before_step()
-            self._notice_end()
-            self._gain.take_sample(is_late=self._rounds.n_catch_ups > self._n_catch_ups)
+            self._end_gradient()
         if self.is_stopped:
             optimizer.zero_grad(set_to_none=True)  # the step then has no effect
         else:
@@ -222,11 +229,21 @@ class GossipSteps:
         lag = self._known_step() - self.step
         self.step += 1 if self.is_stopped or 0 < lag <= MAX_STEP_LAG else max(lag, 0)
         if self.is_stopped:
+            self._n_void += 1
             self.schedules.is_stopped = True
             for sampler in self._samplers:
                 sampler.end()
 
     # --- one step ---
+
+    def _end_gradient(self) -> None:
+        self._pace.end_gradient(self._notes.pace_s)
+        self._rounds.before_step()
+        self._notice_end()
+        is_late = self._rounds.n_catch_ups > self._n_catch_ups
+        self._gain.take_sample(is_late)
+        if is_late and not self._samplers:
+            self._pace.compare(self._gain.read(), self._gain.others)
 
     def _notice_end(self) -> None:
         self.is_stopped |= self.is_awaited and not self.has_meetings
@@ -264,8 +281,10 @@ class GossipSteps:
         is_timely = rounds.n_catch_ups == self._n_catch_ups and not rounds.is_coming_back
         self._n_catch_ups = rounds.n_catch_ups
         rates = list(map(_largest_rate, self._passed))
-        notes.post(rounds.step, rates, self._values, is_timely=is_timely, follows_samples=self.schedules.follow_samples)
+        follows, pace_s = self.schedules.follow_samples, self._pace.seconds
+        notes.post(rounds.step, rates, self._values, is_timely=is_timely, follows_samples=follows, pace_s=pace_s)
         notes.read(rounds.after_step())
+        self._pace.begin_gradient()
         for sampler in self._samplers:
             if rounds.step > self._round_before + self._max_delay and sampler.skip_missed_epochs():
                 self._thaw_as_others()
@@ -365,12 +384,14 @@ class GossipSteps:
             self._refuse_own_updates(1)
 
     def _warn_of_lost_samples(self) -> None:
-        if not self._samplers and (
-            text := low_count_text(self._session.rank, self._notes.n_own_steps, self._notes.most_steps)
-        ):
+        rank, n_steps = self._session.rank, self._notes.n_own_steps
+        if self._samplers:
+            if self._session.root and not all(sampler.is_even for sampler in self._samplers):
+                say(UNEVEN_SHARDS)
+        elif text := low_count_text(rank, n_steps, self._notes.most_steps):
             say(f"{text}. Any data that only this rank draws have too little weight. Use goco_mpi.torch.Sampler.")
-        if self._session.root and not all(sampler.is_even for sampler in self._samplers):
-            say("some samples have too little weight, as all their holders were slow. Raise replicas of the Sampler.")
+        elif self._n_void > MAX_STEP_LAG + MAX_VOID * n_steps:
+            say(VOID_STEPS.format(n_steps=self._n_void, rank=rank))
 
 
 def default_graph(n_ranks: int, n_bytes: int) -> Schedule:

@@ -81,6 +81,7 @@ class ParameterGossip(Method[State]):
                 other_sample, moments, *parts = self._parts(one.value)
                 weights.append(weight)
                 others.append(parts)
+                self._gain.note(other_sample)
                 if one.age == 0:
                     self._gain.compare(sample, other_sample)
                 their_moments.append(moments)

@@ -18,11 +18,13 @@ from goco_mpi.torch.logged_means import MAX_VALUES
 from goco_mpi.torch.sample_division import Place
 from goco_mpi.torch.sampler import Sampler
 
-STEPS, ROUND, TIMELY_ROUND, FOLLOWS_SAMPLES = FIRST_ROWS = range(4)
-"""The first rows of the table: a rank's steps, the round of the last one, that of the last one in time, and whether it
-has seen a schedule follow the samples."""
+STEPS, ROUND, TIMELY_ROUND, FOLLOWS_SAMPLES, PACE = FIRST_ROWS = range(5)
+"""The first rows of the table: a rank's steps, the round of the last one, that of the last one in time, whether it has
+seen a schedule follow the samples, and the seconds of a gradient for which it asks the others."""
 PLACE_SIZE, PLACES_PER_SHARD = 4, 2
 """The numbers of a `goco_mpi.torch.sample_division.Place`, and how many a rank reports for each of its shards."""
+MAX_PACED_ROUNDS = 20
+"""Rounds for which the ranks keep the pace of one that has stopped."""
 
 
 class RankNotes:
@@ -77,13 +79,20 @@ class RankNotes:
         self._counted: list[dict[tuple[int, int], float]] = [{} for _ in samplers]
 
     def post(
-        self, round_: int, rates: Sequence[float], values: Sequence[float], *, is_timely: bool, follows_samples: bool
+        self,
+        round_: int,
+        rates: Sequence[float],
+        values: Sequence[float],
+        *,
+        is_timely: bool,
+        follows_samples: bool,
+        pace_s: float,
     ) -> None:
         """Note a step of this rank, with the samples that it has drawn for it."""
         note = np.full(len(self._view), math.nan)
         note[STEPS], note[ROUND], note[FOLLOWS_SAMPLES] = self.n_own_steps + 1, round_, follows_samples
         note[TIMELY_ROUND] = round_ if is_timely else self._view[TIMELY_ROUND, self._rank]
-        note[self._rates] = rates
+        note[PACE], note[self._rates] = pace_s, rates
         note[self._losses] = [number for one in self._best for number in (one.loss, one.epoch)]
         note[self._values][: len(values)] = values
         note[self._trainable] = np.packbits([one.requires_grad for one in self._parameters])
@@ -127,6 +136,13 @@ class RankNotes:
     def follow_samples(self) -> bool:
         """Whether a schedule follows the samples on some rank. One that stalled in its first batches cannot tell."""
         return bool(self._view[FOLLOWS_SAMPLES].any())
+
+    @property
+    def pace_s(self) -> float:
+        """The longest time of a gradient for which another rank asks. One that no longer makes steps asks for none."""
+        ages = self._view[ROUND].max() - self._view[ROUND]
+        asks = (ages <= self._max_delay + MAX_PACED_ROUNDS) & (np.arange(self._n_ranks) != self._rank)
+        return float(self._view[PACE].max(where=asks, initial=0.0))
 
     @property
     def mean_steps(self) -> int:

@@ -1,4 +1,4 @@
-"""Average Adam's second moment between ranks whose shards differ, an eighth of it in each message.
+"""Average Adam's second moment between ranks whose data may differ, an eighth of it in each message.
 
 A rank that never sees some class has tiny gradients for its parameters. Adam would enlarge them to steps of the usual
 length, which undo those of the ranks that have the class.
@@ -10,7 +10,9 @@ from collections.abc import Iterator, Sequence
 
 import torch
 
-N_SLICES, NAME = 8, "exp_avg_sq"
+N_SLICES = 8
+NAMES = "exp_avg_sq", "square_avg", "sum", "exp_inf", "variance", "row_var", "col_var"
+"""The states by which PyTorch's optimizers divide: Adam, RMSprop, Adagrad, Adamax, and the three of Adafactor."""
 TYPE = torch.bfloat16
 
 
@@ -31,8 +33,9 @@ class SecondMoments:
     """
 
     def __init__(self, parameters: Sequence[torch.Tensor], optimizers: Sequence[torch.optim.Optimizer]) -> None:
-        self._parameters, self._optimizers, self.period = parameters, optimizers, 1
-        lengths = [math.ceil(one.numel() / N_SLICES) for one in parameters]
+        has_none = all(isinstance(optimizer, torch.optim.SGD) for optimizer in optimizers)
+        self._parameters, self._optimizers, self.period = [] if has_none else parameters, optimizers, 1
+        lengths = [math.ceil(one.numel() / N_SLICES) for one in self._parameters]
         self._bounds = list(itertools.accumulate(lengths, initial=1))
         self.size = self._bounds[-1]
 
@@ -52,9 +55,16 @@ class SecondMoments:
     def _slices(self, message: torch.Tensor) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         number = int(message[0])
         for parameter, (first, last) in zip(self._parameters, itertools.pairwise(self._bounds), strict=True):
-            for optimizer in self._optimizers:
-                moments = optimizer.state.get(parameter, {}).get(NAME)
-                if type(moments) is torch.Tensor and moments.is_floating_point() and moments.shape == parameter.shape:
-                    own = moments.as_strided([moments.numel()], [1])[number * (last - first) :][: last - first]
-                    yield own, message[first : first + len(own)]
-                    break
+            room = message[first:last]
+            for moments in self._of(parameter):
+                if (length := math.ceil(len(moments) / N_SLICES)) <= len(room):
+                    own = moments[number * length :][:length]
+                    yield own, room[: len(own)]
+                    room = room[length:]
+
+    def _of(self, parameter: torch.Tensor) -> Iterator[torch.Tensor]:
+        """Yield the second moments of a parameter as vectors."""
+        for optimizer, name in itertools.product(self._optimizers, NAMES):
+            moments = optimizer.state.get(parameter, {}).get(name)
+            if type(moments) is torch.Tensor and moments.is_floating_point():
+                yield moments.as_strided([moments.numel()], [1])

@@ -36,6 +36,8 @@ class StepGain:
     ----------
     sample : Tensor of shape (N_SAMPLED,)
         Entries of this rank's newest gradient, at the same places on all ranks. NaN if it must not be compared.
+    others : Tensor of shape (N_SAMPLED,)
+        The newest sample of a neighbour that was in time.
     """
 
     def __init__(self, parameters: Sequence[torch.Tensor], n_ranks: int) -> None:
@@ -50,15 +52,25 @@ class StepGain:
         self._n_ranks, self._correlation = n_ranks, 1.0
         self._squares: torch.Tensor | None = None
         self.sample = torch.zeros(N_SAMPLED, dtype=torch.float32, device="cpu")
+        self.others = self.sample.clone()
 
     def take_sample(self, is_late: bool) -> None:
-        """Read the entries of the gradients. That of a late rank belongs to other parameters than its neighbours'."""
-        if self._n_ranks == 1:
-            return
-        self.sample.fill_(torch.nan if is_late else 0.0)
-        for parameter, part, places in () if is_late else self._places:
+        """Set `sample`. The gradient of a late rank belongs to other parameters than its neighbours'."""
+        if self._n_ranks > 1:
+            self.sample = torch.full_like(self.sample, torch.nan) if is_late else self.read()
+
+    def read(self) -> torch.Tensor:
+        """Return the entries of the present gradients."""
+        entries = torch.zeros_like(self.sample)
+        for parameter, part, places in self._places:
             if parameter.grad is not None and parameter.grad.layout == torch.strided:
-                self.sample[part] = parameter.grad.detach().take(places)
+                entries[part] = parameter.grad.detach().take(places)
+        return entries
+
+    def note(self, other: torch.Tensor) -> None:
+        """Keep the sample in a neighbour's message."""
+        if not other[0].isnan():
+            self.others.copy_(other)
 
     def compare(self, own: torch.Tensor, other: torch.Tensor) -> None:
         """Take in two samples of the same round. As in Adam, each entry counts relative to its usual size."""

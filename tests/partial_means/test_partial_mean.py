@@ -11,6 +11,7 @@ from goco_mpi.partial_means.rules import step_sum
 from goco_mpi.partial_means.rules.partial_mean import PartialMean
 from goco_mpi.partial_means.rules.step_orders import STEPS, Kind, Order, Report, Waiting
 from goco_mpi.protocol.array_messages import Message
+from goco_mpi.protocol.own_data import OwnData
 
 pytestmark = pytest.mark.variants(1)
 
@@ -70,6 +71,20 @@ def test_a_slow_rank_does_not_slow_the_others() -> None:
     run.run().check()
     assert run.network.now < 100 * 0.1 + 2.5
     assert run.states[0][3] >= 9  # its gradients count, too
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("slow", [[0], [3], [1, 4]], ids=str)
+def test_slow_ranks_with_data_of_their_own_count_in_each_later_step_until_they_freeze(slow):
+    run = loops(5, 130, lambda rank, now: 0.5 if rank in slow else 0.1, [Stop(slow[0], 1000.0, at_s=35.0)])
+    for mean in run.means:
+        mean.own_data = OwnData()
+    run.run().check_steps()
+    ended_s = dict(enumerate(run.ended_s(), 1))
+    later = [step for step, time_s in ended_s.items() if 12.0 < time_s < 34.0]
+    assert len(later) > 30
+    assert all(run.members(step)[2] == (0, 1, 2, 3, 4) for step in later)
+    assert 35.0 < ended_s[130] < 100.0
 
 
 @pytest.mark.parametrize("stopped", [0, 5])  # the coordinator, and another rank

@@ -2,7 +2,8 @@
 
 Each start of mpiexec has 2 to 16 ranks, which make some runs. In each run other ranks are slow, and which ones changes
 in the middle. From outside a random rank is frozen now and then. The targets are a linear function of the features, so
-that each run must end near its coefficients, with the same state on all ranks and at the end of its schedule.
+that each run must end near its coefficients, with the same state on all ranks and at the end of its schedule. In some
+runs each rank has a target of its own and no Sampler.
 """
 
 import time
@@ -26,7 +27,7 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
     rng = np.random.default_rng(seed)
     with Session() as session:
         for _ in freezing_starts.runs(session.comm, n_runs):
-            one_loop(session, rng)
+            (loop_with_own_data if rng.random() < 0.25 else one_loop)(session, rng)
 
 
 def one_loop(session, rng) -> None:
@@ -63,6 +64,25 @@ def one_loop(session, rng) -> None:
     assert rate < 1e-3, f"the schedule has ended at {rate:.3g}"
     n_all = session.comm.allreduce(n_drawn)
     assert 0.9 <= n_all / (n_epochs * n_rows) <= 1.3, f"{n_all} samples were used, for {n_epochs * n_rows}"
+
+
+def loop_with_own_data(session, rng) -> None:
+    import torch
+
+    import goco_mpi.torch as goco
+
+    slowness, model = rng.choice([1.0, 1.0, 1.0, 3.0, 5.0], session.size), torch.nn.Linear(session.size, 1, bias=False)
+    optimizer, target = torch.optim.SGD(model.parameters(), 0.02), torch.eye(session.size)[session.rank]
+    parallel = goco.DataParallel(model, optimizer, method="goco")
+    while parallel.step < 200:
+        time.sleep(GRADIENT_S * slowness[session.rank])
+        (model.weight - target).square().sum().backward()
+        optimizer.step()
+        optimizer.zero_grad()
+    parallel.finish()
+    shares = model.weight[0].tolist()
+    assert len(set(session.comm.allgather(tuple(shares)))) == 1, "ranks have different states"
+    assert abs(sum(shares) - 1.0) < 0.1, f"the result is no mean of the targets: {shares}"
 
 
 if __name__ == "__main__":

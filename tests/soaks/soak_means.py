@@ -20,7 +20,10 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
     """Make several runs, and compare how many gradients were computed and used."""
     from goco_mpi import partial_mean
     from goco_mpi.mpi.session import Session
+    from goco_mpi.protocol import own_data
 
+    if seed % 2:  # each rank has its own data, which these short runs then find
+        own_data.N_NEEDED = 2
     rng = np.random.default_rng(seed)
     with Session() as session:
         for run in freezing_starts.runs(session.comm, n_runs):

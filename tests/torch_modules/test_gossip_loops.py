@@ -16,6 +16,7 @@ from goco_mpi.core.schedule import from_links  # noqa: E402
 from goco_mpi.errors import InputError  # noqa: E402
 from goco_mpi.run.gossip import crossing_transport  # noqa: E402
 from goco_mpi.torch import BestModel, DataParallel, Sampler, gossip_steps  # noqa: E402
+from goco_mpi.torch.rank_notes import RankNotes  # noqa: E402
 
 SIZE = 240
 FEATURES = torch.randn(SIZE, 6, generator=torch.Generator().manual_seed(0))
@@ -468,6 +469,16 @@ def test_second_moments_are_averaged_if_the_shards_are_in_order(session, gossip,
     found = optimizer.state[module.weight]["exp_avg_sq"].flatten()
     session.barrier()
     np.testing.assert_allclose(found, expected[session.rank], rtol=0.02)
+
+
+def test_a_rank_keeps_the_pace_of_another_until_that_one_has_stopped():
+    slow, own = (RankNotes(rank, 2, n_rates=0, parameters=[], samplers=[], best=[], max_delay=5) for rank in (0, 1))
+    slow.post(10, [], [], is_timely=True, follows_samples=False, pace_s=0.5)
+    own.read(slow.table.entries)
+    for round_, expected_s in (30, 0.5), (60, 0.0):
+        own.post(round_, [], [], is_timely=True, follows_samples=False, pace_s=0.7)
+        own.read(own.table.entries)
+        assert own.pace_s == expected_s
 
 
 def test_the_rounds_of_a_loop_import_no_reader_of_experiments():

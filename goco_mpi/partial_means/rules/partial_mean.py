@@ -17,6 +17,8 @@ A late rank reports when its gradient is finished, and is a member of the next o
 and they send it the rest of the state and wait for its confirmation. Its gradient counts there, as any other. If it was
 counted before, in a step whose end the rank did not see, it does not count again: with each version of the state goes a
 list of the steps in which each rank was last counted.
+
+Data that only a late rank draws would count too little. If its gradients show that, all later steps wait for slow ranks.
 """
 
 import math
@@ -36,6 +38,7 @@ from goco_mpi.partial_means.rules.step_times import TRANSFERS, StepTimes
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.counters import ExchangeCounts
+from goco_mpi.protocol.own_data import OwnData
 
 Vector = NDArray[Any]
 Actions = Generator[Wait, None, bool]
@@ -111,6 +114,8 @@ class PartialMean:
         The notes of the members of the last step.
     waiting : Waiting
         Set by the caller: how long the next steps must wait for late ranks.
+    own_data : OwnData or None
+        Set by the caller, unless other ranks draw the samples of a late one.
     outboxes : dict of int to deque of Message
         Messages to each of the other ranks.
     failed : set of int
@@ -145,6 +150,7 @@ class PartialMean:
         self.behind: Sequence[int] = ()
         self.notes: dict[int, bytes] = {}
         self.waiting = Waiting.USUAL
+        self.own_data: OwnData | None = None
         self.finished = False
         self._final: Vector | None = None
         self.outboxes: dict[int, deque[Message]] = {other: deque() for other in range(n_ranks) if other != rank}
@@ -283,7 +289,8 @@ class PartialMean:
     @property
     def _waiting(self) -> Waiting:
         """A deadline is of no use if a quorum needs all ranks."""
-        return Waiting.ALWAYS if self._agreement.quorum.needs_all else self.waiting
+        least = Waiting.LONG if self._agreement.has_own_data else Waiting.USUAL
+        return Waiting.ALWAYS if self._agreement.quorum.needs_all else max(self.waiting, least)
 
     @property
     def _stands(self) -> bool:
@@ -407,12 +414,21 @@ class PartialMean:
         if not is_confirmed or (is_new and averaging and self._rank not in averaging):
             self._held = step_sum, outcome
             return False
+        if is_behind and self._rank in outcome.counted and len(outcome.counted) > 1:
+            self._compare_data(step_sum, gradient, len(outcome.counted))
         step_sum.write_mean(gradient)
         self.counted, self.behind, self.leader, self.notes, self._counted = outcome
         self.version, self.members, self._sum, self._held = order.version, order.members, None, None
         self._times.end_step()
         self._agreement.end_step(n_remaining, step_sum.is_asked)
         return True
+
+    def _compare_data(self, step_sum: StepSum, gradient: Gradient, n_counted: int) -> None:
+        """Compare a late gradient with the others of its step."""
+        if self.own_data is not None and len(gradient) == step_sum.n_numbers:
+            self.own_data.compare(*step_sum.samples(gradient, n_counted))
+            if self.own_data.is_found:
+                self._agreement.found_own_data()
 
     def _add_up(self, step_sum: StepSum, order: Order, margin_s: float) -> Actions:
         """Wait for the gradients of the other members, and for their sums; return False if one of them is late."""

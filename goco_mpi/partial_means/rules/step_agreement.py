@@ -65,6 +65,8 @@ class StepAgreement:
         Number of orders that it took.
     has_gone_on_alone : bool
         Whether this rank has given an order although the quorum was lost.
+    has_own_data : bool
+        Whether this rank knows of a slow one with data of its own. Reports and orders pass that on.
     """
 
     def __init__(
@@ -94,7 +96,7 @@ class StepAgreement:
         self._wait = Wait()
         self.quorum, self.failed = Quorum(range(n_ranks)), set[int]()
         self.regulars = tuple(range(n_ranks))
-        self.has_gone_on_alone = False
+        self.has_gone_on_alone = self.has_own_data = False
         self.waiting = Waiting.USUAL
         self.finishers: set[int] = set()
         self.newest_order = self.newest_base = self.n_orders = 0
@@ -154,6 +156,10 @@ class StepAgreement:
         """Note that members have missed the deadline of a step. This rank may be one of them."""
         self._missing.update(ranks)
 
+    def found_own_data(self) -> None:
+        """Note that this rank has data of its own."""
+        self.has_own_data = True
+
     def end_step(self, n_remaining: int, is_asked: bool) -> None:
         """Note that a step has ended, at whose beginning so many ranks remained. A rank may have asked for an order."""
         self._left_s = self._clock()
@@ -205,6 +211,7 @@ class StepAgreement:
             held=held,
             n_voters=self.quorum.n_voters,
             needs_all=needs_all,
+            has_own_data=self.has_own_data,
         )
         if self._coordinator in self._missing | self.failed:
             self._turn_to_next()
@@ -281,6 +288,7 @@ class StepAgreement:
     def _take_in_order(self, order: Order) -> None:
         """Take an order that answers this rank's last report. A slow coordinator ends its term with its order."""
         self._seen = max(self._seen, order.version)
+        self.has_own_data |= order.has_own_data
         if order.version // STEPS > self.newest_order:
             self.newest_order, self.newest_base = order.version // STEPS, order.base
         term = self._term if self._coordinator in order.regulars or order.finishing else self._next_term(order.regulars)

@@ -88,6 +88,8 @@ class Report(_Encodable, frozen=True):
     needs_all : bool
         Whether it only takes an order that answers all remaining ranks. No step then makes its report out of date
         without them.
+    has_own_data : bool
+        Whether it knows of a slow rank with data of its own.
     """
 
     number: int
@@ -102,6 +104,7 @@ class Report(_Encodable, frozen=True):
     held: int
     n_voters: int
     needs_all: bool
+    has_own_data: bool = False
 
 
 class Order(_Encodable, frozen=True):
@@ -137,6 +140,8 @@ class Order(_Encodable, frozen=True):
         rank which has not reported.
     n_voters : int
         The least that a member has reported; 0 in an order that no coordinator has given.
+    has_own_data : bool
+        Whether any member has reported that.
     """
 
     version: int
@@ -153,6 +158,7 @@ class Order(_Encodable, frozen=True):
     n_numbers: int = 0
     holder: int | None = None
     n_voters: int = 0
+    has_own_data: bool = False
 
     @classmethod
     def answering(
@@ -195,4 +201,5 @@ class Order(_Encodable, frozen=True):
             n_numbers=newest.n_numbers,
             holder=holder if passes_on else None,
             n_voters=min(report.n_voters for report in reports.values()),
+            has_own_data=any(report.has_own_data for report in reports.values()),
         )

@@ -7,7 +7,7 @@ import struct
 import weakref
 from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from typing import Any, Protocol
 
 import numpy as np
@@ -30,6 +30,8 @@ ALIGNMENT = 64
 """Bytes to which PyTorch aligns its tensors. Libraries may round differently at other addresses."""
 N_EXACT = 2**14
 """Numbers at the end of a gradient that are never sent as bfloat16, as callers may have other data there."""
+N_SAMPLED = 2048
+"""About so many numbers of a gradient stand for its direction."""
 TRAILER = struct.Struct("dqqq")
 """Ends the last part: seconds of the gradient, whether it counts, its length, and the length of the note."""
 
@@ -239,6 +241,16 @@ class StepSum:
         mean = self._mean.view()
         mean.flags.writeable = self.holders.issuperset(self.members)  # otherwise messages may still need it
         gradient[0 : self.n_numbers] = mean
+
+    def samples(self, gradient: Gradient, n_counted: int) -> tuple[Vector, Vector]:
+        """Return evenly spaced numbers of a gradient that counts in the mean, and of the sum of the others."""
+        whole, stride = gradient[0 : self.n_numbers], self.n_numbers // N_SAMPLED | 1
+        pieces = whole if isinstance(whole, list) else [whole]
+        starts = accumulate(map(len, pieces), initial=0)
+        parts = [piece[-start % stride :: stride] for piece, start in zip(pieces, starts, strict=False)]
+        own = np.concatenate(parts, dtype=np.float64)
+        with np.errstate(over="ignore", invalid="ignore"):
+            return own, n_counted * self._mean[::stride].astype(np.float64) - own
 
     def _part(self, bucket: int, place: int) -> slice:
         """Return the part of a bucket that a member adds up."""
