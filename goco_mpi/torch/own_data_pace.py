@@ -14,7 +14,7 @@ N_RECENT = 5
 
 
 class OwnDataPace:
-    """The pace that one rank needs, and its pauses for the pace of others. A pause needs no message, and always ends."""
+    """The pace that one rank needs, and its pauses for the pace of others. These need no message, so they end."""
 
     def __init__(self, rank: int) -> None:
         self._rank, self._own_data = rank, OwnData()

@@ -18,7 +18,7 @@ and they send it the rest of the state and wait for its confirmation. Its gradie
 counted before, in a step whose end the rank did not see, it does not count again: with each version of the state goes a
 list of the steps in which each rank was last counted.
 
-Data that only a late rank draws would count too little. If its gradients show that, all later steps wait for slow ranks.
+Data that only a late rank draws would count too little. If its gradients show that, later steps wait for it.
 """
 
 import math
