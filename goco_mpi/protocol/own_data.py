@@ -10,14 +10,14 @@ from numpy.typing import NDArray
 NEW_WEIGHT = 0.25
 """Weight of a gradient in the running means."""
 MARGIN = 0.2
-"""Difference of two cosines that counts as evidence. Random parts of one dataset seldom reach it, and sorted ones
-reach 0.5 to 1."""
+"""Difference of two cosines that counts as evidence. Sorted data reach 0.5 to 1. Random parts of one dataset reach it
+only if they are a few batches long."""
 N_NEEDED, PENALTY = 10, 2
 """The evidence that decides, and how much of it a gradient below the margin takes back."""
 
 NOTICE = (
-    "goco: rank {rank} is slow, and its gradients show that its data differ from the others'. All ranks now keep its "
-    "pace, so that these data count.\n"
+    "goco: rank {rank} is often late, and its gradients show that its data differ from the others'. All ranks now "
+    "keep its pace, so that these data count.\n"
 )
 
 

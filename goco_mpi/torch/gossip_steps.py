@@ -238,6 +238,7 @@ class GossipSteps:
 
     def _end_gradient(self) -> None:
         self._pace.end_gradient(self._notes.pace_s)
+        self._gain.others.clear()
         self._rounds.before_step()
         self._notice_end()
         is_late = self._rounds.n_catch_ups > self._n_catch_ups

@@ -3,28 +3,30 @@
 import statistics
 import sys
 import time
-from collections import deque
+from collections import defaultdict, deque
+from collections.abc import Mapping
 
 import torch
 
 from goco_mpi.protocol.own_data import NOTICE, OwnData
 
-N_RECENT = 5
-"""The pace is the median time of so many gradients, so that a validation or a stall does not change it."""
+N_RECENT = 16
+"""The pace is the mean time of so many gradients, without the longest, which may include a validation."""
 
 
 class OwnDataPace:
     """The pace that one rank needs, and its pauses for the pace of others. These need no message, so they end."""
 
     def __init__(self, rank: int) -> None:
-        self._rank, self._own_data = rank, OwnData()
+        self._rank, self._is_found = rank, False
+        self._comparisons: defaultdict[int, OwnData] = defaultdict(OwnData)
         self._gradients_s: deque[float] = deque(maxlen=N_RECENT)
         self.begin_gradient()
 
     @property
     def seconds(self) -> float:
         """The time that all ranks should take for a gradient; 0 unless this one has data of its own."""
-        return statistics.median(self._gradients_s) if self._own_data.is_found else 0.0
+        return statistics.fmean(sorted(self._gradients_s)[:-1]) if self._is_found else 0.0
 
     def begin_gradient(self) -> None:
         """Note that a round has ended."""
@@ -36,9 +38,11 @@ class OwnDataPace:
         if pace_s > self._gradients_s[-1]:
             time.sleep(pace_s - self._gradients_s[-1])
 
-    def compare(self, own: torch.Tensor, others: torch.Tensor) -> None:
-        """Take in the samples of a late gradient and of a neighbour's."""
-        if not self._own_data.is_found:
-            self._own_data.compare(own.double().numpy(), others.double().numpy())
-            if self._own_data.is_found:
+    def compare(self, own: torch.Tensor, others: Mapping[int, torch.Tensor]) -> None:
+        """Compare the sample of a late gradient with each neighbour's, as some of them may have similar data."""
+        for place, other in others.items():
+            comparison = self._comparisons[place]
+            comparison.compare(own.double().numpy(), other.double().numpy())
+            if comparison.is_found and not self._is_found:
+                self._is_found = True
                 sys.stderr.write(NOTICE.format(rank=self._rank))

@@ -76,12 +76,12 @@ class ParameterGossip(Method[State]):
     def receive(self, state: State, own: Array, inbox: Sequence[Received], mixing: Mixing, step_size: float) -> None:
         sample, _, *sent = self._parts(own)
         weights, others, their_moments = [], [], []
-        for weight, one in zip(mixing.weights.tolist(), inbox, strict=True):
+        for place, (weight, one) in enumerate(zip(mixing.weights.tolist(), inbox, strict=True)):
             if weight and one.value is not None and one.age <= mixing.max_age:
                 other_sample, moments, *parts = self._parts(one.value)
                 weights.append(weight)
                 others.append(parts)
-                self._gain.note(other_sample)
+                self._gain.note(place, other_sample)
                 if one.age == 0:
                     self._gain.compare(sample, other_sample)
                 their_moments.append(moments)

@@ -55,7 +55,7 @@ class SecondMoments:
     def _slices(self, message: torch.Tensor) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         number = int(message[0])
         for parameter, (first, last) in zip(self._parameters, itertools.pairwise(self._bounds), strict=True):
-            room = message[first:last]
+            room = message[first:last]  # for a thin matrix, only the first factor of Adafactor fits
             for moments in self._of(parameter):
                 if (length := math.ceil(len(moments) / N_SLICES)) <= len(room):
                     own = moments[number * length :][:length]
@@ -64,7 +64,10 @@ class SecondMoments:
 
     def _of(self, parameter: torch.Tensor) -> Iterator[torch.Tensor]:
         """Yield the second moments of a parameter as vectors."""
-        for optimizer, name in itertools.product(self._optimizers, NAMES):
-            moments = optimizer.state.get(parameter, {}).get(name)
-            if type(moments) is torch.Tensor and moments.is_floating_point():
-                yield moments.as_strided([moments.numel()], [1])
+        for optimizer in self._optimizers:
+            state = optimizer.state.get(parameter, {})
+            if "grad_avg" in state:  # centered RMSprop subtracts its square, and the difference must stay positive
+                continue
+            for moments in map(state.get, NAMES):
+                if type(moments) is torch.Tensor and moments.is_floating_point():
+                    yield moments.as_strided([moments.numel()], [1])

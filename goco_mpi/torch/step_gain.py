@@ -36,8 +36,8 @@ class StepGain:
     ----------
     sample : Tensor of shape (N_SAMPLED,)
         Entries of this rank's newest gradient, at the same places on all ranks. NaN if it must not be compared.
-    others : Tensor of shape (N_SAMPLED,)
-        The newest sample of a neighbour that was in time.
+    others : dict of int to Tensor
+        The newest samples of neighbours that were in time, by their places.
     """
 
     def __init__(self, parameters: Sequence[torch.Tensor], n_ranks: int) -> None:
@@ -52,7 +52,7 @@ class StepGain:
         self._n_ranks, self._correlation = n_ranks, 1.0
         self._squares: torch.Tensor | None = None
         self.sample = torch.zeros(N_SAMPLED, dtype=torch.float32, device="cpu")
-        self.others = self.sample.clone()
+        self.others: dict[int, torch.Tensor] = {}
 
     def take_sample(self, is_late: bool) -> None:
         """Set `sample`. The gradient of a late rank belongs to other parameters than its neighbours'."""
@@ -67,10 +67,10 @@ class StepGain:
                 entries[part] = parameter.grad.detach().take(places)
         return entries
 
-    def note(self, other: torch.Tensor) -> None:
+    def note(self, place: int, other: torch.Tensor) -> None:
         """Keep the sample in a neighbour's message."""
         if not other[0].isnan():
-            self.others.copy_(other)
+            self.others[place] = other.clone()
 
     def compare(self, own: torch.Tensor, other: torch.Tensor) -> None:
         """Take in two samples of the same round. As in Adam, each entry counts relative to its usual size."""

@@ -3,7 +3,8 @@
 Each start of mpiexec has 2 to 16 ranks, which make some runs. In each run other ranks are slow, and which ones changes
 in the middle. From outside a random rank is frozen now and then. The targets are a linear function of the features, so
 that each run must end near its coefficients, with the same state on all ranks and at the end of its schedule. In some
-runs each rank has a target of its own and no Sampler.
+runs each rank has a target of its own and no Sampler. These must end at some mean of the targets: a frozen rank loses
+its share.
 """
 
 import time

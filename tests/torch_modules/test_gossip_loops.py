@@ -1,10 +1,12 @@
 """Loops with method="goco" on real ranks. The oracle is plain PyTorch, with one copy of the module per rank."""
 
 import copy
+import itertools
 import math
 import subprocess
 import sys
 import time
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -15,7 +17,7 @@ from goco_mpi.cli.main import main  # noqa: E402
 from goco_mpi.core.schedule import from_links  # noqa: E402
 from goco_mpi.errors import InputError  # noqa: E402
 from goco_mpi.run.gossip import crossing_transport  # noqa: E402
-from goco_mpi.torch import BestModel, DataParallel, Sampler, gossip_steps  # noqa: E402
+from goco_mpi.torch import BestModel, DataParallel, Sampler, gossip_steps, own_data_pace  # noqa: E402
 from goco_mpi.torch.rank_notes import RankNotes  # noqa: E402
 
 SIZE = 240
@@ -472,13 +474,26 @@ def test_second_moments_are_averaged_if_the_shards_are_in_order(session, gossip,
 
 
 def test_a_rank_keeps_the_pace_of_another_until_that_one_has_stopped():
-    slow, own = (RankNotes(rank, 2, n_rates=0, parameters=[], samplers=[], best=[], max_delay=5) for rank in (0, 1))
+    options = {"n_rates": 0, "parameters": [torch.ones(1)], "samplers": [], "best": [], "max_delay": 5}
+    slow, own = RankNotes(0, 2, **options), RankNotes(1, 2, **options)
     slow.post(10, [], [], is_timely=True, follows_samples=False, pace_s=0.5)
     own.read(slow.table.entries)
     for round_, expected_s in (30, 0.5), (60, 0.0):
         own.post(round_, [], [], is_timely=True, follows_samples=False, pace_s=0.7)
         own.read(own.table.entries)
         assert own.pace_s == expected_s
+
+
+def test_a_rank_that_differs_from_one_neighbour_asks_for_its_mean_pace(monkeypatch):
+    """Each fourth gradient takes 16 s, and the others 1 s."""
+    ticks = itertools.accumulate(itertools.cycle([0, 1, 0, 1, 0, 1, 0, 16]))
+    monkeypatch.setattr(own_data_pace, "time", SimpleNamespace(perf_counter=ticks.__next__))
+    pace, own = own_data_pace.OwnDataPace(0), torch.ones(3)
+    for _ in range(16):
+        pace.end_gradient(0.0)
+        pace.compare(own, {0: own, 1: -own, 2: own, 3: own})
+        pace.begin_gradient()
+    assert pace.seconds == (12 * 1 + 3 * 16) / 15
 
 
 def test_the_rounds_of_a_loop_import_no_reader_of_experiments():

@@ -12,8 +12,8 @@ from goco_mpi.torch import DataParallel, Sampler, own_data_pace  # noqa: E402
 
 pytestmark = [pytest.mark.mpi(min_size=3), pytest.mark.ranks(3), pytest.mark.variants("all")]
 
-SLOW, N_LATE, N_LATER = 2, 24, 5
-NOTICE = "goco: rank 2 is slow, and its gradients show that its data differ"
+SLOW, N_LATE, N_LATER, TIMEOUT_S = 2, 30, 5, 120.0
+NOTICE = "goco: rank 2 is often late, and its gradients show that its data differ"
 
 
 class Loop:
@@ -40,7 +40,9 @@ class Loop:
 
     def late_step(self):
         awaited = self.folder / str(len(list(self.folder.iterdir())) + 4)
+        end_s = time.monotonic() + TIMEOUT_S
         while not awaited.exists():
+            assert time.monotonic() < end_s, "the others wait for this rank"
             time.sleep(0.002)
         self.step()
 
@@ -101,6 +103,19 @@ def test_gossip_follows_the_mean_gradient_and_not_the_majority(session, no_deadl
     session.barrier()
     parallel.finish()
     assert all((one < 1.0).all() for one in module)
+
+
+def test_centered_rmsprop_keeps_a_positive_variance(session, no_deadline):
+    module = torch.nn.ParameterList([torch.ones(4, 5)])
+    optimizer = torch.optim.RMSprop(module.parameters(), 1e-3, alpha=0.9, centered=True)
+    parallel = DataParallel(module, optimizer, method="goco", comm=session.comm.plain)
+    for _ in range(40):
+        (module[0].sum() * 0.1**session.rank).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+    session.barrier()
+    parallel.finish()
+    assert (module[0] < 1.0).all()
 
 
 def test_gossip_says_when_further_batches_had_no_effect(session, no_deadline, capsys):
