@@ -10,8 +10,8 @@ from numpy.typing import NDArray
 NEW_WEIGHT = 0.25
 """Weight of a gradient in the running means."""
 MARGIN = 0.2
-"""Difference of two cosines that counts as evidence. Sorted data reach 0.5 to 1. Random parts of one dataset reach it
-only if they are a few batches long."""
+"""Difference of two cosines that counts as evidence. Sorted data usually exceed it. So can a random part of one
+dataset that is only a few batches long."""
 N_NEEDED, PENALTY = 10, 2
 """The evidence that decides, and how much of it a gradient below the margin takes back."""
 

@@ -136,7 +136,7 @@ class GossipSteps:
         if advice := thread_advice("multiple"):
             raise InputError(REFUSED.format("needs MPI with the thread level MPI.THREAD_MULTIPLE", advice))
         for optimizer in self._passed:
-            _refuse_line_search(optimizer)
+            _refuse_unsuitable(optimizer)
 
     # --- the interface of `DataParallel` ---
 
@@ -204,7 +204,7 @@ class GossipSteps:
         if self._stepping is not None and self._stepping.param_groups is optimizer.param_groups:
             self._restore_settings()  # a wrapper steps its optimizer, or a closure runs again
         self._stepping = optimizer
-        _refuse_line_search(optimizer)
+        _refuse_unsuitable(optimizer)
         if self._ends_round(optimizer) and not self.is_awaited:
             self._end_gradient()
         if self.is_stopped:
@@ -404,8 +404,12 @@ def _largest_rate(optimizer: torch.optim.Optimizer) -> float:
     return max((float(group.get("lr") or 0.0) for group in optimizer.param_groups), default=0.0)
 
 
-def _refuse_line_search(optimizer: torch.optim.Optimizer) -> None:
+def _refuse_unsuitable(optimizer: torch.optim.Optimizer) -> None:
     if isinstance(optimizer, torch.optim.LBFGS):
         raise InputError(
             REFUSED.format("cannot use LBFGS, which needs the same loss on all ranks", "Leave out method.")
+        )
+    if isinstance(optimizer, torch.optim.Rprop):
+        raise InputError(
+            REFUSED.format("cannot use Rprop, which needs the signs of the mean gradient", "Leave out method.")
         )

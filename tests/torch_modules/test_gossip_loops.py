@@ -421,6 +421,8 @@ def test_loops_that_gossip_cannot_train_are_refused(session, gossip):
         gossip(module, optimizer, wait=True)
     with pytest.raises(InputError, match="cannot use LBFGS"):
         gossip(module, torch.optim.LBFGS(module.parameters()))
+    with pytest.raises(InputError, match="cannot use Rprop"):
+        gossip(module, optimizer, torch.optim.Rprop(module.parameters()))
     module[0].requires_grad_(False)
     parallel = gossip(module, optimizer)
     with pytest.raises(InputError, match="needs a single DataParallel"):
